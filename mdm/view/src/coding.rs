@@ -14,18 +14,24 @@ pub fn scheme(view: &SystemView, pool: &StoragePool) -> Option<String> {
 
 /// How much is coded, or how much a change has left to do. `None` if the pool only mirrors.
 pub fn progress(view: &SystemView, pool: &StoragePool) -> Option<String> {
-    let own = view.pool_assessment(pool.id)?;
-    let coding = own.coding?;
-    let (coded, left) = (size(coding.coded_bytes), size(coding.outdated_bytes));
-    Some(match pool.scheme() {
-        None => format!("mirroring again: {coded} left"),
-        Some(scheme) if coding.outdated_bytes > 0 => format!("changing to {scheme}: {left} of {coded} left"),
-        Some(_) => {
-            let all = own.data_bytes.max(coding.coded_bytes);
-            let percent = u128::from(coding.coded_bytes) * 100 / u128::from(all.max(1));
-            format!("{coded} of {} coded ({percent} %)", size(all))
-        }
+    conversion(view, pool).or_else(|| {
+        let own = view.pool_assessment(pool.id)?;
+        let coded = own.coding?.coded_bytes;
+        let all = own.data_bytes.max(coded);
+        let percent = u128::from(coded) * 100 / u128::from(all.max(1));
+        Some(format!("{} of {} coded ({percent} %)", size(coded), size(all)))
     })
+}
+
+/// What a new scheme or `off` has left to do, if anything.
+pub(crate) fn conversion(view: &SystemView, pool: &StoragePool) -> Option<String> {
+    let coding = view.pool_coding(pool.id)?;
+    let (coded, left) = (size(coding.coded_bytes), size(coding.outdated_bytes));
+    match pool.scheme() {
+        None if coding.coded_bytes == 0 => Some("deleting its last shards".to_owned()),
+        None => Some(format!("mirroring again: {coded} left")),
+        Some(scheme) => (coding.outdated_bytes > 0).then(|| format!("changing to {scheme}: {left} of {coded} left")),
+    }
 }
 
 /// The fields that lists do not show by default. They are null in a pool that does not use them.

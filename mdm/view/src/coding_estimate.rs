@@ -1,5 +1,6 @@
 //! The answer of `storage-pool estimate --erasure-coding`: whether a scheme would pay, for people and for programs.
 
+use mdm_api::assessment::Resource;
 use mdm_api::coding::Scheme;
 use mdm_api::coding_estimate::{PoolEstimate, RECORDS_PERCENT_MAX, Usage, WithScheme};
 use mdm_api::placement::CHUNK_BYTES;
@@ -213,7 +214,7 @@ impl<'a> Forecast<'a> {
             "mirrored_records": before.records,
             "coded_records": after.records,
             "table_records": self.estimate.table_records,
-            "full_first": if self.fill(after).is_table_first() { "chunk_table" } else { "space" },
+            "full_first": if self.fill(after).is_table_first() { Resource::ChunkTable } else { Resource::Space }.words(),
             "sampled_layers": self.estimate.sampled_layers,
             "absent_sds": self.estimate.absent_servers,
             "notes": self.notes(),

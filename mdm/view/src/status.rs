@@ -19,8 +19,8 @@ use mdm_api::project::ProjectView;
 use mdm_api::text::printable;
 use mdm_api::text::{capitalized, sentence};
 
-use crate::remedy;
 use crate::rows::{date, rebuild_speed, size, span, waits_for};
+use crate::{coding, remedy};
 
 /// The events of these alerts tell since when copies are missing or complete.
 const ABOUT_COPIES: [&str; 3] = ["groups_degraded", "groups_not_served", "shards_missing"];
@@ -283,7 +283,10 @@ fn managers(view: &SystemView) -> String {
 fn rebuild(view: &SystemView) -> String {
     let named = view.storage_pools.iter().filter(|pool| pool.pool.rebuild_speed() != RebuildSpeed::Gentle);
     let named = named.map(|pool| format!(" Pool {}: {}.", pool.pool.name, rebuild_speed(&pool.pool)));
-    copying(view) + &named.collect::<String>()
+    let conversions = view.storage_pools.iter().filter_map(|own| {
+        coding::conversion(view, &own.pool).map(|conversion| format!(" Pool {} is {conversion}.", own.pool.name))
+    });
+    copying(view) + &named.chain(conversions).collect::<String>()
 }
 
 fn backlog(facts: &Assessment) -> String {

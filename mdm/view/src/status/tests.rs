@@ -134,6 +134,17 @@ fn erasure_coding_is_named_with_the_space_and_the_failures() {
 }
 
 #[test]
+fn the_status_names_a_conversion_until_the_last_shard_is_deleted() {
+    let text = |view: &SystemView| shown(&status(view, &[]));
+    assert!(text(&coded(2, 1 << 30)).contains(" Pool pool1 is changing to 2+1: 1 GiB of 512 GiB left.\n"));
+    let mut view = coded(0, 512 << 30);
+    assert!(text(&view).contains(" Pool pool1 is mirroring again: 512 GiB left.\n"));
+    view.assessment.as_mut().unwrap().pools[0].coding = Some(Default::default());
+    assert!(text(&view).contains(" Pool pool1 is deleting its last shards.\n"));
+    assert!(!text(&coded(4, 0)).contains("Pool pool1"));
+}
+
+#[test]
 fn a_pool_shows_its_scheme_its_progress_and_all_that_it_saves() {
     let pool = |view: &SystemView| crate::rows::rows(view, "storage-pool").remove(0).into_object();
     for (data_shards, left, scheme, progress) in [

@@ -179,7 +179,9 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             if state.pgs.shards().widest_row(pool) > 0 { " and shards" } else { "" }
         ),
         Remedy::Wait { until: Condition::Copied } => {
-            "wait: the system makes the missing copies automatically".to_owned()
+            let has_rows = state.storage_pools().keys().any(|pool| state.pgs.shards().widest_row(*pool) > 0);
+            let shards = if has_rows { " and shards" } else { "" };
+            format!("wait: the system makes the missing copies{shards} automatically")
         }
         Remedy::Wait { until: Condition::DeviceInUse } => {
             "wait: the SDS puts its device into use automatically".to_owned()

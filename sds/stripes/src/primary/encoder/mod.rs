@@ -90,8 +90,9 @@ impl Encoder {
         self.layers_due
     }
 
+    /// One refusal says nothing: a holder may not have had the newest cluster map.
     pub(super) fn is_refused(&self) -> bool {
-        self.after_refusal.pause_ms > 0 && self.layers_due > 0
+        self.after_refusal.pause_ms > RETRY_MS && self.layers_due > 0
     }
 
     /// The stripes of earlier batches are committed, or will never be named (I60).
