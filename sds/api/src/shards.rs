@@ -80,6 +80,8 @@ pub enum SpaceLimit {
     NewStripes,
     /// The limit for rebuilt copies, which leaves room for clients.
     Copies,
+    /// Further than [`Self::NewStripes`], for a holder that frees its own copy. So holders that are beyond that limit get back under it.
+    OwnCopy,
 }
 
 /// What a primary wants of a holder.

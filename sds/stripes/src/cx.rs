@@ -10,6 +10,7 @@ use mdm_api::map::ClusterMap;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
 use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::{LayerContent, Request, Token};
+use sds_api::stripe::Stripe;
 use sds_replica::{Recoding, Replica, ResyncBudget, Urgency};
 use sds_store::action::Piece;
 
@@ -33,6 +34,8 @@ pub trait Server {
     fn link(&self, device: DeviceId) -> Option<Link>;
     /// The group's replica on this device.
     fn replica(&self, pg: PgId) -> Option<&Replica>;
+    /// The stripe that the layer's committed content needs on this device.
+    fn stripe_of(&self, layer: LayerKey) -> Option<&Stripe>;
     /// True if the layer must not be coded: a thick volume writes to it, or its tree is to stay mirrored.
     fn stays_mirrored(&self, layer: LayerKey) -> bool;
     /// How often a tree was excluded from erasure coding, or included again.

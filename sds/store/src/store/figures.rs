@@ -60,6 +60,11 @@ impl Store {
         self.state.table.get(&layer).map(|layer| self.state.version_of(layer)).unwrap_or_default()
     }
 
+    /// The stripe that a layer's committed content needs.
+    pub fn committed_stripe(&self, layer: LayerKey) -> Option<&Stripe> {
+        self.state.committed_stripe(layer)
+    }
+
     /// The newest entry or copy that it has of a group.
     pub fn last_of(&self, pg: PgId) -> Seq {
         self.state.log.groups().get(&pg).map_or(Seq(0), |group| group.last.max(group.committed))

@@ -325,6 +325,7 @@ impl Pass {
     fn note_repair(&mut self, batch: BatchId, repaired: &Repaired) {
         self.first_lost = self.first_lost.or(repaired.lost.first().map(|_| batch.number));
         self.lost_stripes += repaired.lost.len() as u64;
+        repaired.outdated.iter().for_each(|target| self.lose(target));
         repaired.unfilled.iter().filter(|_| !mutants::is_on(Mutant::CompleteWithoutShards)).for_each(|target| {
             self.lose(target);
             self.unfilled.insert(*target);

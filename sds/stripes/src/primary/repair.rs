@@ -33,6 +33,8 @@ pub(super) struct Gap {
 pub(super) struct Repaired {
     /// They still lack pages that may be had later.
     pub(super) unfilled: Vec<Target>,
+    /// They lack pages of a stripe that has ended or passed to another layer since the list. The next pass sees which.
+    pub(super) outdated: Vec<Target>,
     /// The layers whose stripes cannot be rebuilt.
     pub(super) lost: Vec<LayerKey>,
     pub(super) pages: usize,
@@ -82,6 +84,7 @@ impl Repair {
         let outcomes: Vec<Outcome> = outcomes.into_iter().collect::<Option<_>>()?;
         let mut puts = BTreeMap::<Target, BTreeMap<u16, _>>::new();
         for ((gap, gather), outcome) in self.gaps.drain(..).zip(outcomes) {
+            let is_needed = cx.server().stripe_of(gap.layer).is_some_and(|now| now.id() == gap.stripe.id());
             for (target, missing) in gap.missing {
                 let shard = source_of(&target);
                 let pages = gap
@@ -99,6 +102,7 @@ impl Repair {
                         .or_default()
                         .extend(pages.into_iter().filter(|(page, _)| missing.contains(*page))),
                     None if outcome == Outcome::Unavailable => self.result.unfilled.push(target),
+                    None if !is_needed => self.result.outdated.push(target),
                     None => self.result.lost.push(gap.layer),
                 }
             }

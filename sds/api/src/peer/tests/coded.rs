@@ -44,12 +44,9 @@ fn coded_layer() -> impl Strategy<Value = CodedLayer> {
 }
 
 fn shard_body() -> impl Strategy<Value = ShardBody> {
+    let limit = proptest::sample::select(&[SpaceLimit::NewStripes, SpaceLimit::Copies, SpaceLimit::OwnCopy][..]);
     let request = prop_oneof![
-        (batch(), map(), any::<bool>()).prop_map(|(batch, pages, is_new)| HolderRequest::Put {
-            batch,
-            pages,
-            limit: if is_new { SpaceLimit::NewStripes } else { SpaceLimit::Copies }
-        }),
+        (batch(), map(), limit).prop_map(|(batch, pages, limit)| HolderRequest::Put { batch, pages, limit }),
         vec((batch(), map()), 0..3).prop_map(HolderRequest::Delete),
         any::<(u32, u32, bool)>().prop_map(|(from, through, reads)| HolderRequest::List { from, through, reads }),
     ];

@@ -190,13 +190,18 @@ impl Batch {
                 let pages: BlockMap = stripes.iter().flat_map(|stripe| stripe.pages().iter()).collect();
                 // The old shards of a layer are deleted later, so its new ones must leave room for clients (I56).
                 let is_renewal = self.layers.iter().all(|layer| !layer.cold.is_empty()) && !cx.server().is_full();
-                let limit = if is_renewal { SpaceLimit::Copies } else { SpaceLimit::NewStripes };
                 for ((position, at), content) in row.iter().zip(shards) {
+                    let holder = at.holder.expect("each position of an open row has a holder");
+                    let limit = match (is_renewal, group.config.isr.contains(&holder)) {
+                        (true, _) => SpaceLimit::Copies,
+                        (false, true) => SpaceLimit::OwnCopy,
+                        (false, false) => SpaceLimit::NewStripes,
+                    };
                     let request = HolderRequest::Put { batch: self.id, pages, limit };
                     let mut message =
                         ShardMessage::new(0, ShardBody::Order { position, epoch: group.config.epoch, request });
                     message.content = content;
-                    self.calls.send(cx, (), at.holder.expect("each position of an open row has a holder"), message);
+                    self.calls.send(cx, (), holder, message);
                 }
                 self.stage = Stage::Storing(stripes);
                 None
