@@ -77,21 +77,31 @@ impl Node {
     /// Looks at what is wrong, now and then, and proposes events.
     pub(crate) fn look_at_alerts(&mut self, clock: Clock) {
         let now = clock.now;
-        if self.leadership.as_ref().is_none_or(|own| now.ms_since(own.alert_watch.looked_at) < LOOK_MS) {
+        if !self.is_look_due(now) {
             return;
         }
+        let is_large = self.is_large();
         let Report { all_alerts: current, summary } = self.with_view(now, |seen| assess(&self.state, seen));
         self.observed.waits.explain(&summary.assessment, now);
         if let Some(leadership) = &mut self.leadership {
             let watch = &mut leadership.alert_watch;
             (watch.looked_at, watch.counts) = (now, alerts::counts(&current));
             watch.safety = Some(summary.assessment.safety);
-            watch.summary = (self.state.devices().len() > FRESH_DEVICES_MAX).then_some(summary);
+            watch.summary = is_large.then_some(summary);
         }
         // Rules come in force by themselves an hour after the last upgrade: until then members may go back.
         if self.state.log_rules() >= EVENTS {
             self.note_alerts(clock, &current);
         }
+    }
+
+    pub(crate) fn is_look_due(&self, now: Nanos) -> bool {
+        self.leadership.as_ref().is_some_and(|own| now.ms_since(own.alert_watch.looked_at) >= LOOK_MS)
+    }
+
+    /// True if a look at the alerts takes long.
+    pub(crate) fn is_large(&self) -> bool {
+        self.state.devices().len() > FRESH_DEVICES_MAX
     }
 
     /// All alerts, none of them summed up.

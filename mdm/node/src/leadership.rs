@@ -155,7 +155,11 @@ impl Node {
         self.release_commands(clock);
         let table_part = self.next_table_part(clock);
         let time = (clock.wall_s, self.time_ahead_s(clock));
+        let is_long_look_due = self.is_large() && self.is_look_due(clock.now);
         let Some(leadership) = &mut self.leadership else { return };
+        if is_long_look_due {
+            leadership.reconcilers.shorten_next_step();
+        }
         let mut commands = leadership.reconcilers.propose(&self.state, &mut self.observed, &self.timing, clock.now);
         commands.extend(trust::propose(&self.state, clock.wall_s));
         commands.extend(maintenance::over(&self.state, clock.wall_s));

@@ -60,8 +60,8 @@ fn has_short_row(state: &State, record: &PgRecord) -> bool {
 /// These groups, which are in order, and those whose rows may lack a holder.
 fn with_short_rows<'a>(state: &'a State, unsettled: &[&'a PgRecord], pool: Option<StoragePoolId>) -> Vec<&'a PgRecord> {
     let is_meant = |own| pool.is_none_or(|pool| pool == own);
-    let devices = state.devices.briefs().iter().filter(|device| is_meant(device.pool)).map(|device| device.id);
-    let mut all = state.busy_rows_or_naming(devices.filter(|id| !state.is_fit(*id) || !state.is_counted(*id)));
+    let devices = state.unsound_devices().filter(|device| is_meant(device.pool));
+    let mut all = state.busy_rows_or_naming(devices.map(|device| device.id));
     all.retain(|record| is_meant(record.config.pg.pool));
     all.retain(|record| unsettled.binary_search_by_key(&record.config.pg, |own| own.config.pg).is_err());
     all.extend(unsettled);
@@ -83,7 +83,8 @@ impl PgCounts {
     }
 
     fn of(state: &State, total: usize, unsettled: &[&PgRecord]) -> Self {
-        let count = |health| unsettled.iter().filter(|record| pg_health(state, record) == health).count();
+        let all = Vec::from_iter(unsettled.iter().map(|record| pg_health(state, record)));
+        let count = |health| all.iter().filter(|own| **own == health).count();
         let (degraded, unavailable) = (count(PgHealth::Degraded), count(PgHealth::Unavailable));
         Self { healthy: total - degraded - unavailable, degraded, unavailable }
     }

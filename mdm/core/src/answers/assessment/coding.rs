@@ -65,7 +65,7 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
     }
     let is_closed = |record: &&PgRecord| {
         let mut positions = record.config.target_row().into_iter().flat_map(|row| &row.positions);
-        positions.any(|at| !at.is_settled() || !at.holder.is_some_and(|holder| responds(facts, holder)))
+        positions.any(|at| !at.is_settled() || !at.holder.is_some_and(|holder| facts.responds(holder)))
     };
     if of_pool(&facts.troubled_rows, pool.id).iter().any(is_closed) {
         return Some(CodingPause::Shards);
@@ -84,24 +84,20 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
     })
 }
 
-fn responds(facts: &Facts<'_>, device: DeviceId) -> bool {
-    facts.view.observed.responds(facts.state, device)
-}
-
 /// The least, over all groups, of the in-sync copies less one and of the complete holders less the data shards. Devices in one fault unit
 /// count as one. `None` if the pool has no groups.
 pub(super) fn failures_survived(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<u8> {
     let (state, pool) = (facts.state, own.pool);
     state.pgs_of(pool.id).next()?;
-    let works = |device: &DeviceId| responds(facts, *device);
+    let works = |device: &DeviceId| facts.responds(*device);
     let of_copies = of_pool(&facts.troubled, pool.id).iter().map(|record| {
         let is_sure = |device: &DeviceId| !record.suspects.contains(device) && !record.uncertain.contains_key(device);
         state.spread(record.config.isr.iter().copied().filter(works).filter(is_sure)).saturating_sub(1)
     });
     let rows = of_pool(&facts.troubled_rows, pool.id).iter().flat_map(|record| &record.config.extra.rows);
     let of_rows = rows.map(|row| {
-        let holders = row.positions.iter().filter_map(|position| position.complete_holder());
-        state.spread(holders.filter(works)).saturating_sub(row.scheme.data())
+        let holders = row.positions.iter().filter_map(|position| position.complete_holder()).filter(works);
+        if row.is_doubled { state.spread(holders) } else { holders.count() }.saturating_sub(row.scheme.data())
     });
     // All other groups have all their copies, and whole rows.
     let of_whole_rows = facts.survey.schemes_in(pool.id).map(|scheme| scheme.parity());

@@ -74,6 +74,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) lost_blocks: BTreeMap<DeviceId, (u64, Vec<&'a Volume>)>,
     /// Data servers that an NVMe host cannot reach, each with a target of that host. No request may have hung yet.
     out_of_reach: BTreeMap<SdsId, SdtId>,
+    /// All other devices are fit and counted.
+    unsound: BTreeSet<DeviceId>,
     /// All other groups have their copies in sync, on devices without any trouble.
     troubled: Vec<&'a PgRecord>,
     /// The same for the holders of rows.
@@ -101,6 +103,7 @@ impl<'a> Facts<'a> {
                 || row.report.is_some_and(|report| report.full || report.problem.is_some())
                 || row.sds.is_some_and(|sds| sds.maintenance.is_some() || cut_off.contains(&sds.id))
         });
+        let unsound = BTreeSet::from_iter(unsound.map(|row| row.id));
         let mut facts = Self {
             state,
             view,
@@ -114,14 +117,26 @@ impl<'a> Facts<'a> {
             locked: BTreeSet::new(),
             lost_blocks: BTreeMap::new(),
             out_of_reach,
-            troubled: state.busy_pgs_or_naming(unsound.clone().map(|row| row.id)),
-            troubled_rows: state.busy_rows_or_naming(unsound.map(|row| row.id)),
+            troubled: state.busy_pgs_or_naming(unsound.iter().copied()),
+            troubled_rows: state.busy_rows_or_naming(unsound.iter().copied()),
+            unsound,
             lost_stripes: crate::observed::kept::lost_stripes(state, view.observed),
         };
         let pools = state.storage_pools().values();
         facts.pools = pools.map(|pool| PoolFacts::of(&facts, pool, of_pool(&facts.troubled, pool.id))).collect();
         facts.find_volumes();
         facts
+    }
+
+    /// As [`crate::observed::Observed::responds`], with fewer look-ups. A troubled row has mostly sound holders.
+    fn responds(&self, device: DeviceId) -> bool {
+        let is_fit = !self.unsound.contains(&device) || self.state.is_fit(device);
+        is_fit && self.view.observed.stalled().get(&device) != Some(&true)
+    }
+
+    /// The same for [`State::is_counted`].
+    fn is_counted(&self, device: DeviceId) -> bool {
+        !self.unsound.contains(&device) || self.state.is_counted(device)
     }
 
     pub(crate) fn shares(&self) -> impl Iterator<Item = ShareFacts<'a>> + use<'a> {

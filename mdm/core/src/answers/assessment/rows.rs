@@ -55,26 +55,23 @@ fn has_space(facts: &Facts<'_>, device: DeviceId) -> bool {
 impl RowFacts {
     /// `troubled`: the groups of the pool whose rows may lack something.
     pub(super) fn of(facts: &Facts<'_>, own: &PoolFacts<'_>, troubled: &[&PgRecord]) -> Self {
-        let (state, mut rows) = (facts.state, Self::default());
+        let mut rows = Self::default();
         rows.lost.extend(facts.lost_stripes.iter().filter(|(pg, _)| pg.pool == own.pool.id));
         let places = LazyCell::new(|| Places::of(facts, own));
-        let works = |holder| {
-            facts.survey.row(holder).is_some_and(|row| row.is_fit)
-                && facts.view.observed.stalled().get(&holder) != Some(&true)
-        };
+        let works = |holder| facts.responds(holder);
         // A group without a primary waits for its copies first.
         for record in troubled.iter().filter(|record| record.config.primary.is_some()) {
             let config = &record.config;
             for row in &config.extra.rows {
                 let awaited = facts.awaited_holders(config, row);
-                if !config.primary.is_some_and(|primary| facts.has_no_stripes(primary)) {
+                if !awaited.is_empty() && !config.primary.is_some_and(|primary| facts.has_no_stripes(primary)) {
                     awaited.iter().for_each(|remedy| rows.unreadable.add(record, *remedy));
                 }
                 // A pause does not hold back stripes without a spare shard.
                 let pause = own.pause().filter(|_| row.spare_shards(works) > 0);
                 for (id, position) in row.iter() {
                     let is_missing = !position.complete_holder().is_some_and(works) || facts.shares_unit(row, id);
-                    if !is_missing && position.holder.is_some_and(|holder| state.is_counted(holder)) {
+                    if !is_missing && position.holder.is_some_and(|holder| facts.is_counted(holder)) {
                         continue;
                     }
                     let obstacle = || obstacle(facts, own, &places, (config, row, id));

@@ -59,6 +59,8 @@ pub struct Reconcilers {
     /// What a look at the whole state has found, if the state has not changed since.
     seen: Option<Seen>,
     rows: rows::Rows,
+    /// The next call leaves out what can wait for a tick.
+    is_short_of_time: bool,
 }
 
 /// What is true of a state for as long as it does not change, whatever is observed.
@@ -96,10 +98,16 @@ impl Reconcilers {
         self.rows.state_changed();
     }
 
+    /// The next [`Reconcilers::propose`] shares its step with other long work. It leaves the rows and all balancing to the one after it.
+    pub fn shorten_next_step(&mut self) {
+        self.is_short_of_time = true;
+    }
+
     /// What should be done now, in order of urgency. To be asked at every tick while leading, when everything proposed
     /// before has been applied; observes the state first. All groups are looked at only while something waits in them: a
     /// system at rest has one question at each tick, who is silent.
     pub fn propose(&mut self, state: &State, observed: &mut Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
+        let is_short_of_time = std::mem::take(&mut self.is_short_of_time);
         observed.observe_servers(state, now);
         if self.seen.is_none() {
             observed.observe_objects(state, now);
@@ -138,6 +146,9 @@ impl Reconcilers {
             commands.extend(garbage::propose(state, observed));
             commands.extend(garbage::replaced(state, observed));
             commands.extend(copies::propose(state));
+        }
+        if is_short_of_time {
+            return commands;
         }
         commands.extend(self.rows.propose(state, observed, timing, now));
         if self.branches_at.is_none_or(|at| now.ms_since(at) >= BRANCHES_REST_MS) {

@@ -401,9 +401,13 @@ impl State {
     /// The groups that may need attention, in order. All others have a primary and exactly their pool's copies, in sync on devices
     /// that are fit and counted, and nothing under way or in doubt.
     pub(crate) fn unsettled_pgs(&self) -> Vec<&PgRecord> {
-        let unsound =
-            self.devices_with_servers().filter(|(device, sds)| !is_fit(device, *sds) || !is_counted(device, *sds));
-        self.busy_pgs_or_naming(unsound.map(|(device, _)| device.id))
+        self.busy_pgs_or_naming(self.unsound_devices().map(|device| device.id))
+    }
+
+    /// The devices that are not both fit and counted, in order.
+    pub(crate) fn unsound_devices(&self) -> impl Iterator<Item = &Brief> {
+        let devices = self.devices_with_servers();
+        devices.filter(|(device, sds)| !is_fit(device, *sds) || !is_counted(device, *sds)).map(|(device, _)| device)
     }
 
     /// The groups whose records show that they need attention, and those that name one of these devices; in order.
