@@ -22,6 +22,7 @@ const HOT_PART: u64 = 8;
 /// The server that is stopped, and its pool.
 const HOLDER: &str = "sds1";
 const POOL: &str = "pool1";
+const CODED: &str = "coded_bytes";
 const CHANGE_MAX: Duration = Duration::from_secs(1800);
 const POLL: Duration = Duration::from_millis(500);
 
@@ -32,20 +33,23 @@ impl Row {
     }
 }
 
-fn set_coding(system: &System, scheme: &str, after: &str) -> anyhow::Result<()> {
-    let options = ["--erasure-coding", scheme, "--code-after", after, "--accept-no-spare"];
-    system.scli(&[&["storage-pool", "set", POOL][..], &options].concat()).map(drop)
+fn set_pool(system: &System, options: &[&str]) -> anyhow::Result<()> {
+    system.scli(&[&["storage-pool", "set", POOL], options].concat()).map(drop)
 }
 
-fn coded_bytes(system: &System) -> anyhow::Result<u64> {
+fn code_after(system: &System, age: &str) -> anyhow::Result<()> {
+    set_pool(system, &["--erasure-coding", "2+1", "--code-after", age, "--accept-no-spare"])
+}
+
+fn pool_figure(system: &System, field: &str) -> anyhow::Result<u64> {
     let pool: serde_json::Value =
         serde_json::from_str(&system.scli(&["storage-pool", "show", POOL, "--output", "json"])?)?;
-    Ok(pool["coded_bytes"].as_u64().unwrap_or(0))
+    Ok(pool.get(field).with_context(|| format!("the pool has no field '{field}'"))?.as_u64().unwrap_or(0))
 }
 
-fn wait_for_coded_bytes(system: &System, is_enough: impl Fn(u64) -> bool) -> anyhow::Result<()> {
+fn wait_for(system: &System, field: &str, is_enough: impl Fn(u64) -> bool) -> anyhow::Result<()> {
     let began = Instant::now();
-    while !is_enough(coded_bytes(system)?) {
+    while !is_enough(pool_figure(system, field)?) {
         ensure!(began.elapsed() < CHANGE_MAX, "the pool still changes after {} s", CHANGE_MAX.as_secs());
         interrupt::check()?;
         std::thread::sleep(POLL);
@@ -65,11 +69,11 @@ impl Stage<'_> {
             hot.row("mirrored-hot-write", || hot.timed(WRITE, 4))?,
         ];
         let while_encoding = hot.row("hot-write-while-encoding", || {
-            set_coding(system, "2+1", "1s")?;
-            wait_for_coded_bytes(system, |bytes| bytes > 0)?;
+            code_after(system, "1s")?;
+            wait_for(system, CODED, |bytes| bytes > 0)?;
             let outcome = hot.timed(WRITE, 5)?;
             ensure!(
-                coded_bytes(system)? < self.size - hot.size,
+                pool_figure(system, CODED)? < self.size - hot.size,
                 "the encoding has ended before the turn: give a larger --size"
             );
             Ok(outcome)
@@ -79,8 +83,8 @@ impl Stage<'_> {
             Vec::from_iter(coded.into_iter().chain([while_encoding]).zip(&rows).map(|(own, other)| own.against(other)));
         let without_holder = self.without_holder(system)?.against(&rows[0]);
         rows.extend(compared.into_iter().chain([without_holder]));
-        set_coding(system, "off", "1d")?;
-        wait_for_coded_bytes(system, |bytes| bytes == 0)?;
+        set_pool(system, &["--erasure-coding", "off"])?;
+        wait_for(system, CODED, |bytes| bytes == 0)?;
         Ok(rows)
     }
 
@@ -99,12 +103,12 @@ impl Stage<'_> {
 
     /// Afterwards nothing is encoded again for a day.
     fn encode_all(&self, system: &System) -> anyhow::Result<()> {
-        set_coding(system, "2+1", "1d")?;
+        code_after(system, "1d")?;
         self.target.ask(&THROUGH, self.size, Extent::Once, self.folder)?;
-        wait_for_coded_bytes(system, |bytes| bytes == 0)?;
-        set_coding(system, "2+1", "1s")?;
-        wait_for_coded_bytes(system, |bytes| bytes >= self.size)?;
-        set_coding(system, "2+1", "1d")
+        wait_for(system, CODED, |bytes| bytes == 0)?;
+        code_after(system, "1s")?;
+        wait_for(system, CODED, |bytes| bytes >= self.size)?;
+        code_after(system, "1d")
     }
 
     /// The stopped server has no counters, so only the rate is known.
@@ -118,7 +122,8 @@ impl Stage<'_> {
         let outcome = self.timed(READ, 6).and_then(|_| self.timed(READ, 7));
         kill_process(holder, Signal::CONT)?;
         let outcome = outcome?;
-        system.scli(&["wait", "healthy"])?;
+        // Not `scli wait healthy`: the library's client is disconnected between its turns, which is an alert.
+        wait_for(system, "degraded", |groups| groups == 0)?;
         let mut row = Row {
             cell: "coded-read-d32-without-holder",
             target: self.target.name.clone(),
