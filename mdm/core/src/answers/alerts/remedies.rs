@@ -195,7 +195,11 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         Remedy::RestoreBackup => {
             // `verify` looks at one device, and no single device shows that a stripe is lost.
             let has_rows = state.storage_pools().keys().any(|pool| state.pgs.shards().widest_row(*pool) > 0);
-            let tool = if has_rows { "`inspect export` of the volume" } else { "`inspect verify`" };
+            let tool = if has_rows {
+                "with the data servers stopped, `inspect export` of the volume"
+            } else {
+                "`inspect verify`"
+            };
             format!(
                 "read the affected files again, and restore from a backup those that still fail; {tool} lists the blocks"
             )

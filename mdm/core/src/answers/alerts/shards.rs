@@ -33,7 +33,8 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         found.push(problem(Severity::Critical, "stripes_unreadable", message, best(&rows.unreadable.remedies)));
     } else if !rows.lost.is_empty() {
         let stripes = rows.lost.values().fold(0_u64, |sum, own| sum.saturating_add(*own));
-        let condition = format!("have lost too many shards of {stripes} stripes");
+        let condition =
+            format!("have lost too many shards of {stripes} {}", if stripes == 1 { "stripe" } else { "stripes" });
         let effect = |volumes| format!("reads of some blocks of the volumes {volumes} can fail");
         let message = describe(&rows.lost.keys().copied().collect(), &condition, effect);
         found.push(problem(Severity::Critical, "stripes_unreadable", message, vec![Remedy::RestoreBackup]));
