@@ -6,7 +6,7 @@ use mdm_api::coding::CodingReport;
 use mdm_api::command::AdminCommand;
 use mdm_api::error::ErrorCode;
 
-use super::{can, order, servers, status};
+use super::{can, order, remove, servers, status};
 use crate::observed::healing::healing;
 use crate::observed::room::{data_bytes, room};
 use crate::observed::survey::Survey;
@@ -43,6 +43,23 @@ fn coded_data_counts_in_full_as_data_and_by_its_shards_as_space() {
     assert_eq!(status(&live).assessment.pools[0].data_bytes, 5 * GIB);
     let used = room(&survey, pool).used_bytes();
     assert!((4 * GIB..5 * GIB).contains(&used), "{used}");
+}
+
+#[test]
+fn shards_that_are_missing_do_not_count_as_saved_space() {
+    let mut live = coded(3, 1, "2+1");
+    let saved = |live: &mut Live| {
+        hold(live, 0, 4 * GIB);
+        status(live).assessment.pools[0].coding.unwrap().saved_bytes
+    };
+    assert_eq!(saved(&mut live), 2 * GIB);
+    let sds = servers(&live)[0];
+    live.kill(sds);
+    live.pass(5000);
+    let device = live.world.state.devices_of(sds)[0];
+    order(&mut live, remove(device, true, &[])).unwrap();
+    live.pass(5000);
+    assert_eq!(saved(&mut live), 2 * GIB);
 }
 
 #[test]
@@ -170,7 +187,7 @@ fn a_server_can_be_removed_if_the_shards_fit_although_copies_of_that_size_would_
 #[test]
 fn a_third_copy_needs_space_for_one_more_parity_shard() {
     let three = AdminCommand::SetStoragePool { storage_pool: "pool".into(), copies: 3, min_isr: 0, rebuild: None };
-    for (coded_gib, fits) in [(10, true), (12, false)] {
+    for (coded_gib, fits) in [(9, true), (10, false)] {
         let mut live = coded(6, 1, "2+1");
         hold(&mut live, 0, coded_gib * GIB);
         let answer = order(&mut live, three.clone());

@@ -124,6 +124,12 @@ impl<'a> Survey<'a> {
         self.state.pgs.shards().widest_row(pool)
     }
 
+    /// The positions in all rows of a pool, also those without a holder.
+    pub(crate) fn positions_in(&self, pool: StoragePoolId) -> u64 {
+        let of_scheme = |scheme: Scheme| self.state.pgs.shards().row_count(pool, scheme) * scheme.width() as u64;
+        self.schemes_in(pool).map(of_scheme).sum()
+    }
+
     /// The schemes of which a pool has rows.
     pub(crate) fn schemes_in(&self, pool: StoragePoolId) -> impl Iterator<Item = Scheme> {
         self.state.pgs.shards().schemes_in(pool)

@@ -15,7 +15,7 @@ fn shard_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     if survey.widest_row(pool.id) == 0 {
         return 0;
     }
-    let all: u64 = survey.in_pool(pool.id).map(|row| row.positions.held).sum();
+    let all = survey.positions_in(pool.id);
     let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
         let known = survey.in_pool(pool.id).filter(|row| row.positions.held > 0 && open_report(row).is_some());
         let (held, bytes) = known.filter(|row| is_meant(row)).fold((0_u64, 0_u128), |(held, bytes), row| {
@@ -32,8 +32,7 @@ fn shard_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
 
 /// What the shards of an average position take.
 pub(crate) fn position_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
-    let all: u64 = survey.in_pool(pool.id).map(|row| row.positions.held).sum();
-    shard_bytes(survey, pool).checked_div(all).unwrap_or_default()
+    shard_bytes(survey, pool).checked_div(survey.positions_in(pool.id)).unwrap_or_default()
 }
 
 /// The data whose copies would take as much as the shards of the pool.
