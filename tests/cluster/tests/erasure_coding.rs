@@ -89,10 +89,13 @@ fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyh
         ensure!(refused.as_ref().is_some_and(|text| text.contains("--accept-no-spare")), "{refused:?}");
         let done = set_pool(system, "--erasure-coding auto --code-after 5s --accept-no-spare")?;
         ensure!(done.contains("with 2+1 once it has not changed for 5 s"), "{done}");
-        run_fio(system, "rw=write\nbs=1m\ndo_verify=0")?;
-        shell::wait_until("the data is encoded", TIMEOUT, || {
-            Ok((1.5 * mib..=1.5 * mib + 0.2).contains(&used_mib(system)?))
-        })?;
+        let write_and_encode = || {
+            run_fio(system, "rw=write\nbs=1m\ndo_verify=0")?;
+            shell::wait_until("the data is encoded", TIMEOUT, || {
+                Ok((1.5 * mib..=1.5 * mib + 0.2).contains(&used_mib(system)?))
+            })
+        };
+        write_and_encode()?;
         let records = used_records(system)? / mib;
         println!("{mib} MiB take {:.1} MiB, and {records:.2} records for each", used_mib(system)?);
         ensure!(records <= records_per_mib);
@@ -103,6 +106,9 @@ fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyh
             system.start(&server)?;
             system.wait_healthy(TIMEOUT)?;
         }
+        // The scattered writes may have had all layers mirrored again. A single one leaves its layer coded.
+        write_and_encode()?;
+        run_fio(system, "rw=randwrite\nbs=4k\nio_size=4k")?;
         inspect_stopped_devices(system)?;
         system.start("all")?;
         system.wait_healthy(TIMEOUT)?;
