@@ -13,6 +13,8 @@ use super::program::answer;
 
 /// A tmpfs that every Linux has.
 const MEMORY: &str = "/dev/shm";
+/// Disks in memory leave so much of it to the targets and to the rest of the machine.
+const SPARE_MEMORY: u64 = 2 << 30;
 
 /// What the targets keep their data on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -50,6 +52,9 @@ impl Disks {
         if self.medium == Medium::Files {
             create_file(&path, bytes)?;
             return Ok(path);
+        }
+        if self.medium == Medium::Memory && !self.is_sparse {
+            check_memory(&std::fs::read_to_string("/proc/meminfo").context("cannot read /proc/meminfo")?, bytes)?;
         }
         eprintln!("preparing the disk {name}");
         let file = File::create_new(&path).with_context(|| format!("cannot create {}", path.display()))?;
@@ -89,6 +94,19 @@ impl Disks {
     }
 }
 
+/// A tmpfs may be as large as the memory, and the kernel cannot free it by killing a process.
+fn check_memory(meminfo: &str, disk_bytes: u64) -> anyhow::Result<()> {
+    let field = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
+    let available = field.context("/proc/meminfo has no line MemAvailable")?.parse::<u64>()? << 10;
+    ensure!(
+        available >= disk_bytes + SPARE_MEMORY,
+        "the next disk needs {} MiB of memory, and only {} MiB can be spared: give a smaller --size, or fewer targets",
+        disk_bytes >> 20,
+        available.saturating_sub(SPARE_MEMORY) >> 20
+    );
+    Ok(())
+}
+
 /// A file system does extra work for the first write to each block, so every block is written before.
 fn fill(mut file: File, bytes: u64) -> anyhow::Result<()> {
     let zeros = vec![0; 1 << 20];
@@ -121,5 +139,18 @@ impl Drop for Disks {
                 eprintln!("bench: {} is not detached: {error:#}", device.display());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_would_exhaust_the_memory_is_refused() {
+        let meminfo = "MemTotal:       25165824 kB\nMemAvailable:    3145728 kB\n";
+        check_memory(meminfo, 1 << 30).unwrap();
+        let error = check_memory(meminfo, 2 << 30).unwrap_err().to_string();
+        assert!(error.contains("needs 2048 MiB of memory, and only 1024 MiB"), "{error}");
     }
 }
