@@ -74,9 +74,9 @@ impl<T> Calls<T> {
         self.0.extract_if(.., |call| call.is_over(cx)).map(Call::into_answer).collect()
     }
 
-    /// What the open questions are about, and when they were asked.
-    pub(crate) fn open(&self) -> impl Iterator<Item = (&T, Nanos)> {
-        self.0.iter().map(|call| (&call.about, call.sent_at))
+    /// What the open questions are about, who was asked, and when.
+    pub(crate) fn open(&self) -> impl Iterator<Item = (&T, DeviceId, Nanos)> {
+        self.0.iter().map(|call| (&call.about, call.device, call.sent_at))
     }
 }
 

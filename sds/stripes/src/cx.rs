@@ -16,6 +16,7 @@ use sds_store::action::Piece;
 
 use crate::image::EncodeTask;
 use crate::limits::{SLOT_MS, SLOTS_PER_DEVICE};
+use crate::silence::Silence;
 
 /// A way to a device. While it stays the same, every question over it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +117,7 @@ pub(crate) struct Shared {
     pub(crate) number: u64,
     /// The slots of the budget that it has taken, and when.
     pub(crate) slots: BTreeMap<u64, Nanos>,
+    pub(crate) silence: Silence,
     pub(crate) counters: Counters,
 }
 

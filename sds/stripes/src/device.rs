@@ -121,6 +121,7 @@ impl Stripes {
 
     /// A message has come from a device that knows the group in this term.
     pub fn receive(&mut self, cx: &mut Cx<'_>, (pg, term, from): (PgId, Term, DeviceId), message: ShardMessage) {
+        self.shared.silence.end(from);
         let group = &mut GroupCx { cx, shared: &mut self.shared, pg };
         let asker = (from, message.ask);
         // A device without the group would name nothing.

@@ -156,18 +156,26 @@ impl Gather {
         let is_hard_disk = map.storage_pool(cx.pg.pool).is_some_and(|pool| !pool.media.is_ssd());
         let hedge_ms = if is_hard_disk { HEDGE_HARD_DISK_MS } else { HEDGE_MS };
         let mut expected = self.found;
-        for ((shard, pages), _) in self.calls.open().filter(|(_, sent_at)| cx.now().ms_since(*sent_at) < hedge_ms) {
-            expected[*shard] = expected[*shard].union(*pages);
+        let now = cx.now();
+        for ((shard, pages), device, sent_at) in self.calls.open() {
+            if now.ms_since(sent_at) < hedge_ms {
+                expected[*shard] = expected[*shard].union(*pages);
+            } else {
+                cx.shared.silence.note(device, now);
+            }
         }
-        let is_quick = |device: DeviceId| map.device(device).is_some_and(|device| !device.slow.is_set());
+        let is_quick = |cx: &GroupCx<'_, '_>, device: DeviceId| {
+            map.device(device).is_some_and(|device| !device.slow.is_set()) && !cx.shared.silence.includes(device, now)
+        };
         // Complete holders that are quick come first, and everybody else only if those are not enough.
         for is_choosy in [true, false] {
-            let is_chosen = |position: &Position, device| {
-                !is_choosy || position.complete_holder() == Some(device) && is_quick(device)
-            };
             for is_direct in [true, false] {
                 for (id, position) in row.iter() {
-                    for device in position.devices().filter(|device| is_chosen(position, *device)) {
+                    for device in position.devices() {
+                        let is_best = position.complete_holder() == Some(device) && is_quick(cx, device);
+                        if is_choosy && !is_best {
+                            continue;
+                        }
                         let open = |shard: usize| missing[shard].difference(expected[shard]);
                         let shard = id.index();
                         let needed = if is_direct {

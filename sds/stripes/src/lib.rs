@@ -26,6 +26,7 @@ pub mod limits;
 mod member;
 mod primary;
 mod reader;
+mod silence;
 
 pub use cx::{Action, Counters, Cx, Decoded, Link, Server};
 pub use device::Stripes;
