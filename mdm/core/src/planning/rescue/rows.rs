@@ -65,7 +65,10 @@ impl Rescue {
                 let config = &mut record.config;
                 let found = found.get(&config.pg).unwrap_or(&nothing);
                 let has_all_rows = add_rows(config, found, scheme);
-                config.extra.holds_shards |= is_held && !config.extra.rows.is_empty() || !has_all_rows;
+                if config.extra.rows.is_empty() {
+                    continue;
+                }
+                config.extra.holds_shards |= is_held || !has_all_rows;
                 config.epoch = Epoch(state.revision.0);
                 for row in &mut config.extra.rows {
                     renew_row(state, row, found, &heard);

@@ -65,6 +65,21 @@ fn rows_and_the_setting_are_made_from_the_shards() {
 }
 
 #[test]
+fn groups_keep_their_configurations_once_coding_is_off_and_their_rows_are_gone() {
+    let mut live = coded(4, 1, "2+1");
+    set_coding(&mut live.world, "off").unwrap();
+    live.pass(6000);
+    let world = &live.world;
+    assert!(holders(&world.state).is_empty());
+    let mut rescue = begin(world, &world.state);
+    servers(world).into_iter().for_each(|sds| rescue.hear(NOW, recollection(world, sds, 5)));
+    let state = rescue.finish(NOW, NOW_S, &[1; 32]).unwrap();
+    for (pg, record) in state.pgs() {
+        assert_eq!(record.config, world.pg(*pg));
+    }
+}
+
+#[test]
 fn shards_are_held_if_a_device_is_given_up_or_there_are_too_many_rows() {
     let mut live = coded(5, 1, "2+1");
     let is_held = |state: &State| state.pgs().values().all(|record| record.config.extra.holds_shards);
