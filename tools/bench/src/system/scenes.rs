@@ -90,7 +90,8 @@ impl Row {
     /// Shows how much single turns differ, which the medians hide.
     fn progress(&self) -> String {
         let ratio = self.figures[CPU_RATIO].map(|ratio| format!(", ratio {ratio:.2}")).unwrap_or_default();
-        format!("{}: {:.1} us of CPU{ratio}", self.cell, self.figures[CPU].unwrap_or_default())
+        let cpu = self.figures[CPU].map(|cpu| format!(", {cpu:.1} us of CPU")).unwrap_or_default();
+        format!("{}: {:.0}/s{cpu}{ratio}", self.cell, self.figures[RATE].unwrap_or_default())
     }
 }
 

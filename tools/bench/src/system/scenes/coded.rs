@@ -11,7 +11,7 @@ use crate::system::ashlar::System;
 use crate::system::cell::{Cell, THROUGH};
 use crate::system::counters::DeviceCounters;
 use crate::system::interrupt;
-use crate::system::job::Extent;
+use crate::system::job::{Extent, Outcome};
 use crate::system::program::answer;
 use crate::system::target::Workers;
 
@@ -68,16 +68,7 @@ impl Stage<'_> {
             self.turn("mirrored-write-d1", SINGLE_WRITE, 3)?,
             hot.row("mirrored-hot-write", || hot.timed(WRITE, 4))?,
         ];
-        let while_encoding = hot.row("hot-write-while-encoding", || {
-            code_after(system, "1s")?;
-            wait_for(system, CODED, |bytes| bytes > 0)?;
-            let outcome = hot.timed(WRITE, 5)?;
-            ensure!(
-                pool_figure(system, CODED)? < self.size - hot.size,
-                "the encoding has ended before the turn: give a larger --size"
-            );
-            Ok(outcome)
-        })?;
+        let while_encoding = self.while_encoding(system, &hot)?;
         let coded = self.coded_turns(|| self.encode_all(system))?;
         let compared =
             Vec::from_iter(coded.into_iter().chain([while_encoding]).zip(&rows).map(|(own, other)| own.against(other)));
@@ -86,6 +77,23 @@ impl Stage<'_> {
         set_pool(system, &["--erasure-coding", "off"])?;
         wait_for(system, CODED, |bytes| bytes == 0)?;
         Ok(rows)
+    }
+
+    /// Idle servers encode a volume within seconds, so the writes begin at once. The first turn after coded data was reported counts.
+    fn while_encoding(&self, system: &System, hot: &Self) -> anyhow::Result<Row> {
+        self.counters_at_rest()?;
+        code_after(system, "1s")?;
+        let began = Instant::now();
+        while pool_figure(system, CODED)? == 0 {
+            ensure!(began.elapsed() < CHANGE_MAX, "nothing is encoded after {} s", CHANGE_MAX.as_secs());
+            hot.timed(WRITE, 5)?;
+        }
+        let outcome = hot.timed(WRITE, 8)?;
+        ensure!(
+            pool_figure(system, CODED)? < self.size - hot.size,
+            "the encoding has ended before the turn: give a larger --size"
+        );
+        Ok(self.rate_row("hot-write-while-encoding", &outcome))
     }
 
     /// Each kind of write begins on data that `encode` has just coded.
@@ -124,13 +132,13 @@ impl Stage<'_> {
         let outcome = outcome?;
         // Not `scli wait healthy`: the library's client is disconnected between its turns, which is an alert.
         wait_for(system, "degraded", |groups| groups == 0)?;
-        let mut row = Row {
-            cell: "coded-read-d32-without-holder",
-            target: self.target.name.clone(),
-            figures: Default::default(),
-        };
+        Ok(self.rate_row("coded-read-d32-without-holder", &outcome))
+    }
+
+    fn rate_row(&self, cell: &'static str, outcome: &Outcome) -> Row {
+        let mut row = Row { cell, target: self.target.name.clone(), figures: Default::default() };
         row.figures[RATE] = Some(outcome.requests as f64 / outcome.seconds);
-        Ok(row)
+        row
     }
 
     fn turn(&self, name: &'static str, cell: Cell, turn: usize) -> anyhow::Result<Row> {
