@@ -26,6 +26,7 @@ use crate::calls::{Calls, is_done};
 use crate::cx::{Action, Decoded, GroupCx};
 use crate::image::{EncodeTask, Encoded};
 use crate::primary::Group;
+use crate::primary::ages::Ages;
 use crate::reader::{self, Client, Reader};
 
 pub(super) enum Goal {
@@ -146,7 +147,13 @@ impl Batch {
     }
 
     /// `None` while it goes on.
-    pub(super) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, group: &Group<'_>, reader: &mut Reader) -> Option<End> {
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut GroupCx<'_, '_>,
+        group: &Group<'_>,
+        ages: &Ages,
+        reader: &mut Reader,
+    ) -> Option<End> {
         match &mut self.stage {
             Stage::AskingRoom(keys) => {
                 if !self.calls.take_all(cx)?.iter().all(is_done) {
@@ -166,14 +173,18 @@ impl Batch {
                 let Some(copies) = answers.into_iter().map(digests).collect::<Option<Vec<_>>>() else {
                     return Some(End::Refused);
                 };
-                // The encoding would hide a difference, and free the blocks of a copy that may be the right one.
                 for (at, (key, (version, digest))) in keys.iter().zip(copies.first()?).enumerate() {
-                    if Digest(*digest) != Digest::UNKNOWN && copies.iter().all(|copy| copy[at] == (*version, *digest)) {
+                    // The encoding would hide a difference, and free the blocks of a copy that may be the right one.
+                    let is_agreed =
+                        Digest(*digest) != Digest::UNKNOWN && copies.iter().all(|copy| copy[at] == (*version, *digest));
+                    // The search may have chosen the layer long ago, before a write or a change of the pool's time.
+                    let is_due = ages.is_cold(*version) || cx.server().stripe_of(*key).is_some();
+                    if is_agreed && is_due {
                         self.capture(cx, *key, Some(*version));
                     }
                 }
                 self.stage = Stage::Loading;
-                self.advance(cx, group, reader)
+                self.advance(cx, group, ages, reader)
             }
             Stage::Loading => {
                 self.layers.iter_mut().for_each(|layer| layer.advance(cx, reader));

@@ -150,7 +150,7 @@ impl Encoder {
             // Some of its layers may have changed meanwhile, and left their shards without a name.
             sweeper.want(Some(batch.number));
         }
-        if let Some(end) = self.batch.as_mut().and_then(|batch| batch.advance(cx, group, reader)) {
+        if let Some(end) = self.batch.as_mut().and_then(|batch| batch.advance(cx, group, ages, reader)) {
             self.end_batch(cx, end, sweeper);
         }
         if self.batch.is_none() {
