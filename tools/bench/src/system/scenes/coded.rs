@@ -48,11 +48,24 @@ fn pool_figure(system: &System, field: &str) -> anyhow::Result<u64> {
 }
 
 fn wait_for(system: &System, field: &str, is_enough: impl Fn(u64) -> bool) -> anyhow::Result<()> {
+    work_until(system, field, is_enough, || {
+        std::thread::sleep(POLL);
+        Ok(())
+    })
+}
+
+/// Repeats `work` until a figure of the pool is enough.
+fn work_until(
+    system: &System,
+    field: &str,
+    is_enough: impl Fn(u64) -> bool,
+    work: impl Fn() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_enough(pool_figure(system, field)?) {
-        ensure!(began.elapsed() < CHANGE_MAX, "the pool still changes after {} s", CHANGE_MAX.as_secs());
+        ensure!(began.elapsed() < CHANGE_MAX, "waited {} s for '{field}' of the pool", CHANGE_MAX.as_secs());
         interrupt::check()?;
-        std::thread::sleep(POLL);
+        work()?;
     }
     Ok(())
 }
@@ -83,11 +96,7 @@ impl Stage<'_> {
     fn while_encoding(&self, system: &System, hot: &Self) -> anyhow::Result<Row> {
         self.counters_at_rest()?;
         code_after(system, "1s")?;
-        let began = Instant::now();
-        while pool_figure(system, CODED)? == 0 {
-            ensure!(began.elapsed() < CHANGE_MAX, "nothing is encoded after {} s", CHANGE_MAX.as_secs());
-            hot.timed(WRITE, 5)?;
-        }
+        work_until(system, CODED, |bytes| bytes > 0, || hot.timed(WRITE, 5).map(drop))?;
         let outcome = hot.timed(WRITE, 8)?;
         ensure!(
             pool_figure(system, CODED)? < self.size - hot.size,
