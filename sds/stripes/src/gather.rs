@@ -164,31 +164,26 @@ impl Gather {
                 cx.shared.silence.note(device, now);
             }
         }
-        let is_quick = |cx: &GroupCx<'_, '_>, device: DeviceId| {
-            map.device(device).is_some_and(|device| !device.slow.is_set()) && !cx.shared.silence.includes(device, now)
-        };
         // Complete holders that are quick come first, and everybody else only if those are not enough.
-        for is_choosy in [true, false] {
-            for is_direct in [true, false] {
-                for (id, position) in row.iter() {
-                    for device in position.devices() {
-                        let is_best = position.complete_holder() == Some(device) && is_quick(cx, device);
-                        if is_choosy && !is_best {
-                            continue;
-                        }
-                        let open = |shard: usize| missing[shard].difference(expected[shard]);
+        for (is_choosy, is_direct) in [(true, true), (true, false), (false, true), (false, false)] {
+            for (id, position) in row.iter() {
+                for device in position.devices() {
+                    if !is_choosy || is_best(cx, position, device) {
                         let shard = id.index();
-                        let needed = if is_direct {
-                            open(shard)
-                        } else {
-                            (0..SHARDS_MAX).map(open).fold(BlockMap::EMPTY, BlockMap::union)
-                        };
-                        let pages = needed.difference(expected[shard]).difference(self.enough(&expected));
+                        let pages = self.needed(shard, is_direct, &missing, &expected);
                         expected[shard] = expected[shard].union(self.ask(cx, (id, position), device, pages));
                     }
                 }
             }
         }
+    }
+
+    /// The pages to ask of a shard: those that it lacks itself if `is_direct`, or else those that help to decode any shard.
+    fn needed(&self, shard: usize, is_direct: bool, missing: &ShardPages, expected: &ShardPages) -> BlockMap {
+        let open = |shard: usize| missing[shard].difference(expected[shard]);
+        let needed =
+            if is_direct { open(shard) } else { (0..SHARDS_MAX).map(open).fold(BlockMap::EMPTY, BlockMap::union) };
+        needed.difference(expected[shard]).difference(self.enough(expected))
     }
 
     /// Asks a device for those of the pages that it was not asked for yet, and returns them. None, if it cannot be reached.
@@ -231,4 +226,11 @@ impl Gather {
             cx.shared.counters.decoded_pages += u64::from(lacking.count());
         }
     }
+}
+
+/// True if the device has all of its position, and is known neither as slow nor as silent.
+fn is_best(cx: &GroupCx<'_, '_>, position: &Position, device: DeviceId) -> bool {
+    position.complete_holder() == Some(device)
+        && cx.server().map().device(device).is_some_and(|device| !device.slow.is_set())
+        && !cx.shared.silence.includes(device, cx.now())
 }
