@@ -7,7 +7,7 @@ use mdm_api::model::RebuildSpeed;
 
 /// Sweeps that must lie between a change and a pack.
 const SWEEPS: u8 = 4;
-/// In place of an age: the layer was packed, or packing gains nothing.
+/// In place of an age: the layer was packed, packing gains nothing, or it has a bad block.
 const TRIED: u8 = u8::MAX;
 /// Slots that one step visits: some microseconds.
 const SLOTS_AT_ONCE: u32 = 1024;

@@ -37,8 +37,12 @@ pub(crate) enum Due {
     OldPlacesRead(Vec<Piece>),
     /// The old place of a bad block has its data.
     Repair(Box<GoodBlock>),
-    /// The layer to pack has been read. `None`: it has a bad block, which is repaired first.
+    /// The layer to pack has been read. `None`: the device could not be asked.
     Captured(Option<Box<LayerContent>>),
+    /// The layer to pack has a bad block, which is repaired first.
+    CapturedBadBlock,
+    /// The layer in this slot has got a good copy of a bad block.
+    Repaired(u32),
     /// The layer in this slot was replaced by one with a pack.
     Packed(u32),
     /// The store's own pack is installed, or has come to nothing.

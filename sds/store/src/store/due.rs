@@ -59,6 +59,8 @@ impl Store {
             Due::OldPlacesRead(pieces) => self.source_checks.old_places_read(state, pieces),
             Due::Repair(good) => repair_from_old_place(state, *good),
             Due::Captured(content) => self.packs.pack_captured(state, content.map(|content| *content), out),
+            Due::CapturedBadBlock => self.packs.skip_damaged_layer(state),
+            Due::Repaired(slot) => self.packs.record_changed(slot),
             Due::Packed(slot) => self.packs.record_packed(slot),
             Due::PackEnded => self.packs.end_job(state),
             Due::SegmentScrubbed => self.scrub.segment_scrubbed(state),

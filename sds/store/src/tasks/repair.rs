@@ -24,7 +24,7 @@ use crate::layer::{Effect, Repair};
 use crate::log::control::Control;
 use crate::log::frames::Item;
 use crate::state::State;
-use crate::state::due::GoodBlock;
+use crate::state::due::{Due, GoodBlock};
 use crate::state::resolve::Source;
 
 /// The repairs that wait for room in the journal, or for a merge.
@@ -140,5 +140,6 @@ pub(crate) fn note_repair(state: &mut State, lsn: u64, good: GoodBlock) -> Resul
     state.table.active_at(slot).repairs.push(repair);
     state.table.check_sources_soon(key.chunk);
     state.queue_layer(key);
+    state.hand_on(Due::Repaired(slot));
     Ok(Answer::Done)
 }

@@ -281,6 +281,23 @@ fn a_layer_with_a_bad_block_is_reported_and_not_packed() {
 }
 
 #[test]
+fn a_layer_with_a_bad_block_is_not_read_again_for_packing_until_it_is_repaired() {
+    let data = chunk(1, 2300);
+    let mut machine = with_chunk(&data, Options { scrub_period_ms: 0, ..Options::default() });
+    let block = data.slice(..BLOCK_BYTES);
+    machine.disk.rot(machine.disk.blocks_with(&block)[0]);
+    machine.store.set_packing(FORCED);
+    rest(&mut machine);
+    assert_eq!((machine.store.counters().bad_blocks, machine.store.counters().compressed_layers), (1, 0));
+
+    machine
+        .call(Request::Repair { layer: key(), block: 0, checksum: block_checksums(&block)[0], data: block })
+        .unwrap();
+    rest(&mut machine);
+    assert!(content(&mut machine) == data && capture(&mut machine).is_packed);
+}
+
+#[test]
 fn a_copy_of_a_packed_layer_needs_only_its_packed_space() {
     let data = chunk(1, 2300);
     let copy = capture(&mut packed(&data, Options::default()));

@@ -118,12 +118,20 @@ impl Packs {
         }
     }
 
-    /// The layer of the job has been read. `None`: it has a bad block, which is repaired first.
+    /// The layer of the job has been read. `None`: the device could not be asked.
     pub(crate) fn pack_captured(&mut self, state: &mut State, content: Option<LayerContent>, out: &mut Vec<Action>) {
         match content.and_then(|content| self.packer.captured(state.super_block.open_count, content)) {
             Some(task) => out.push(Action::Pack(Box::new(task))),
             None => self.end_job(state),
         }
+    }
+
+    /// The layer of the job is left alone until it is repaired or changes: a bad sector can stall a disk for seconds.
+    pub(crate) fn skip_damaged_layer(&mut self, state: &mut State) {
+        if let Some(layer) = state.pack_target().filter(|layer| layer.is_at_rest()) {
+            self.packer.schedule.tried(layer.slot);
+        }
+        self.end_job(state);
     }
 
     pub(crate) fn packed(&mut self, state: &mut State, done: PackDone, out: &mut Vec<Action>) {

@@ -514,6 +514,9 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
     let result = match job.purpose {
         Purpose::Scrub => return state.hand_on(Due::SegmentScrubbed),
         Purpose::Check => return,
+        Purpose::Capture { .. } if is_own && bad > 0 && !pieces.iter().any(is_out_of_reach) => {
+            return state.hand_on(Due::CapturedBadBlock);
+        }
         Purpose::Capture { version, zeroed, .. } if is_own => {
             let content = match captured(version, zeroed, false, pieces) {
                 Answer::Captured(content) if bad == 0 => Some(Box::new(content)),
