@@ -43,6 +43,11 @@ impl LostBlocks {
         self.blocks.len()
     }
 
+    /// True if the block is listed, or the list is too full to tell.
+    pub(crate) fn may_contain(&self, layer: LayerKey, block: u16) -> bool {
+        self.count() >= FOUND_MAX || self.blocks.contains(&(layer, block))
+    }
+
     pub(crate) fn of_layer(&self, layer: LayerKey) -> BlockMap {
         self.blocks.range((layer, 0)..=(layer, u16::MAX)).map(|(_, block)| *block).collect()
     }
@@ -101,7 +106,7 @@ impl Replica {
     /// A read found these blocks bad, and nobody waits for their repair.
     pub(crate) fn repair_later(&mut self, layer: LayerKey, blocks: impl IntoIterator<Item = u16>) {
         for block in blocks {
-            if self.lost.count() < FOUND_MAX && !self.lost.blocks.contains(&(layer, block)) {
+            if !self.lost.may_contain(layer, block) {
                 self.on_bad_block(layer, block);
             }
         }

@@ -201,7 +201,8 @@ impl Replica {
         let (layer, block) = *key;
         let Some(content) = content.filter(|content| content.verify(1)) else {
             (found.repair, found.refused) = (ScrubRepair::Waiting, found.refused + 1);
-            if found.refused >= SCRUB_REPAIR_TRIES_MAX {
+            // Each question makes the primary read a bad sector, so a known loss is confirmed by one answer.
+            if found.refused >= SCRUB_REPAIR_TRIES_MAX || self.lost.may_contain(layer, block) {
                 self.found.0.remove(&(layer, block));
                 self.block_is_lost(cx, layer, block); // F16
             }

@@ -77,7 +77,7 @@ impl Resync {
             let base = join.theirs.remove(&layer.key);
             // I23: equal versions, equal content.
             if touched.remove(&layer.key) || base != Some(layer.version) {
-                self.found(layer.key, Wanted { base, blocks: layer.blocks });
+                self.found(layer.key, Wanted { base, blocks: layer.blocks, has_no_source: false });
             }
         }
         touched.range(join.from..end).for_each(|layer| self.found(*layer, Wanted::WHOLE));

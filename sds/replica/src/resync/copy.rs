@@ -1,7 +1,7 @@
 //! Copies for a learner, one batch after the other. For each layer: hold the chunk, drain it, capture, send, let go;
 //! from then on the layer is live.
 
-use mdm_api::epoch::{Nanos, Seq};
+use mdm_api::epoch::Seq;
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
@@ -13,13 +13,11 @@ use sds_api::stripe::CodedLayer;
 
 use super::StripeCheck;
 use super::patch::cut;
-use super::{Current, Phase};
+use super::{Current, Phase, Resync};
 use crate::budget::charge;
 use crate::event::StoreDone;
 use crate::leader::{Member, Stage};
-use crate::limits::{
-    COPY_BATCH_LAYERS, COPY_REPAIRS_AT_ONCE, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS, STUCK_TRIES_MAX,
-};
+use crate::limits::{COPY_BATCH_LAYERS, COPY_REPAIRS_AT_ONCE, COPY_WINDOW};
 use crate::overlap::Mode;
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
@@ -104,6 +102,19 @@ impl Replica {
         }
     }
 
+    /// Stuck layers get their turn when no other layer is left.
+    fn retry_stuck_layers(&mut self, cx: &Cx<'_>, learner: DeviceId, stream: u64) {
+        let now = self.now;
+        let is_due = |resync: &Resync| resync.pending.is_empty() && resync.join.is_none() && resync.stuck.is_due(now);
+        if !self.resync(learner, stream).is_some_and(|resync| is_due(resync)) {
+            return;
+        }
+        let sources = self.in_sync_peers().into_iter().chain(self.spares(cx)).collect();
+        if let Some(resync) = self.resync(learner, stream) {
+            resync.pending = resync.stuck.take(sources);
+        }
+    }
+
     fn start_batch(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
         let now = self.now;
         let most = if self.knows_small_layers(cx, learner) { COPY_BATCH_LAYERS } else { 1 };
@@ -111,16 +122,13 @@ impl Replica {
         if stands_still || !self.has_window(learner, most) {
             return;
         }
+        self.retry_stuck_layers(cx, learner, stream);
         let urgency = self.urgency;
         let budget = cx.budget(self.me.pg.pool);
         let Some(resync) = self.resync(learner, stream) else { return };
         let is_busy = !resync.batch.is_empty() || resync.slots.len() as u64 >= COPY_WINDOW;
         if resync.phase != Phase::Copying || is_busy || !resync.removing.is_empty() {
             return;
-        }
-        if resync.pending.is_empty() && resync.join.is_none() && now >= resync.stuck_again {
-            resync.pending = std::mem::take(&mut resync.stuck);
-            resync.stuck_again = Nanos::NEVER;
         }
         if resync.pending.is_empty() || !budget.allows(urgency, now) {
             return;
@@ -192,10 +200,22 @@ impl Replica {
             StoreDone::Layer(Some(copy)) => self.copy_captured(cx, (learner, stream), current, Captured::Plain(copy)),
             StoreDone::Coded(copy) => self.coded_layer_captured(cx, (learner, stream), current, copy),
             StoreDone::Unavailable => self.put_off(cx, learner, stream, current),
-            StoreDone::BadBlocks(..) if current.salvaging => self.put_off(cx, learner, stream, current),
+            StoreDone::BadBlocks(_, blocks)
+                if current.salvaging || self.stays_stuck(learner, stream, layer, &blocks) =>
+            {
+                self.put_off(cx, learner, stream, current)
+            }
             StoreDone::BadBlocks(_, blocks) => self.repair_for_copy(cx, learner, stream, layer, &blocks),
             _ => {}
         }
+    }
+
+    /// True if no other copy had these blocks at the last try, and they are too many to be copied as lost yet.
+    fn stays_stuck(&mut self, learner: DeviceId, stream: u64, layer: LayerKey, bad: &[u16]) -> bool {
+        let now = self.now;
+        self.resync(learner, stream).is_some_and(|resync| {
+            resync.pending.get(&layer).is_some_and(|wanted| wanted.has_no_source) && resync.waits_with(bad.len(), now)
+        })
     }
 
     /// A learner that has the layer may have the last plain blocks of its stripe (I46). So the stripe is read first, and lost blocks
@@ -224,7 +244,7 @@ impl Replica {
     fn copy_captured(&mut self, cx: &mut Cx<'_>, (learner, stream): (DeviceId, u64), current: Current, copy: Captured) {
         let (now, lost) = (self.now, copy.plain().lost().count());
         let Some(resync) = self.resync(learner, stream) else { return };
-        if resync.blocks_lost + lost > LOST_BLOCKS_MAX && lost > 0 && now < resync.stuck_until {
+        if resync.waits_with(lost, now) {
             return self.put_off(cx, learner, stream, current);
         }
         resync.blocks_lost += lost;
@@ -344,11 +364,12 @@ impl Replica {
 
     /// Postpones a copy with too many unreadable blocks: the device may recover, and a copy without them would pass as complete.
     fn put_off(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, current: Current) {
-        let (again, until) =
-            (self.now.plus_ms(STUCK_AGAIN_MS), self.now.plus_ms(u64::from(STUCK_TRIES_MAX) * STUCK_AGAIN_MS));
+        let now = self.now;
         let Some(resync) = self.resync(learner, stream) else { return };
-        resync.stuck.extend(resync.pending.remove_entry(&current.layer));
-        (resync.stuck_again, resync.stuck_until) = (again, resync.stuck_until.min(until));
+        if let Some(mut wanted) = resync.pending.remove(&current.layer) {
+            wanted.has_no_source |= current.salvaging;
+            resync.stuck.add(now, current.layer, wanted);
+        }
         self.let_go(cx, learner, stream, current);
     }
 
@@ -358,7 +379,7 @@ impl Replica {
         let Some(member) = self.lead().members.get(&learner) else { return };
         let (done, sent) = (member.operations_done == member.operations_sent, member.sent);
         let Some(resync) = self.resync(learner, stream) else { return };
-        let idle = resync.removing.is_empty() && resync.pending.is_empty() && resync.stuck.is_empty();
+        let idle = resync.removing.is_empty() && resync.pending.is_empty() && resync.stuck.count() == 0;
         let covered = resync.copied.values().copied().max().unwrap_or(Seq(0)) <= sent;
         if !done || !idle || resync.join.is_some() || !resync.batch.is_empty() || !covered {
             return;

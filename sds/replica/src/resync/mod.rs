@@ -19,6 +19,7 @@
 pub(crate) mod compare;
 pub(crate) mod copy;
 pub(crate) mod patch;
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,8 +29,10 @@ use sds_api::block::{CHUNK_BLOCKS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 
 use crate::action::ResyncProgress;
+use crate::limits::LOST_BLOCKS_MAX;
 use crate::replica::{Cx, Replica};
 use compare::Join;
+use stuck::StuckLayers;
 
 /// Where the feeding of a learner stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,10 +51,12 @@ struct Wanted {
     /// The learner's version.
     base: Option<Version>,
     blocks: u16,
+    /// The other copies were asked for its bad blocks in vain.
+    has_no_source: bool,
 }
 
 impl Wanted {
-    const WHOLE: Self = Self { base: None, blocks: CHUNK_BLOCKS };
+    const WHOLE: Self = Self { base: None, blocks: CHUNK_BLOCKS, has_no_source: false };
 }
 
 /// Whether the stripe of a coded layer was read before its copy.
@@ -98,12 +103,7 @@ pub(crate) struct Resync {
     pending: BTreeMap<LayerKey, Wanted>,
     /// Blocks without a good copy in what was copied (F16).
     blocks_lost: usize,
-    /// Layers of which too much cannot be read.
-    stuck: BTreeMap<LayerKey, Wanted>,
-    /// When those are tried again: an overwrite may have healed them.
-    stuck_again: Nanos,
-    /// From then on they are copied with their lost blocks.
-    stuck_until: Nanos,
+    stuck: StuckLayers,
     /// Layers whose copy covers entries that are not sent yet: through which entry.
     copied: BTreeMap<LayerKey, Seq>,
     /// The rest of the batch that is being captured. It holds a slot of the budget.
@@ -128,9 +128,7 @@ impl Resync {
             removing: BTreeSet::new(),
             pending: BTreeMap::new(),
             blocks_lost: 0,
-            stuck: BTreeMap::new(),
-            stuck_again: Nanos::NEVER,
-            stuck_until: Nanos::NEVER,
+            stuck: StuckLayers::NONE,
             copied: BTreeMap::new(),
             batch: Vec::new(),
             slots: VecDeque::new(),
@@ -146,6 +144,11 @@ impl Resync {
 
     fn current(&mut self, layer: LayerKey) -> Option<&mut Current> {
         self.batch.iter_mut().find(|current| current.layer == layer)
+    }
+
+    /// True if a layer with so many lost blocks is not copied yet.
+    fn waits_with(&self, lost: usize, now: Nanos) -> bool {
+        lost > 0 && self.blocks_lost + lost > LOST_BLOCKS_MAX && self.stuck.may_wait(now)
     }
 
     fn is_deferred(&self, layer: LayerKey) -> bool {
@@ -186,7 +189,7 @@ impl Resync {
                 // A single layer may be written again, so it becomes live only by its copy.
                 if !matches!(layers, LayerSet::One(_)) {
                     self.pending.retain(|layer, _| !layers.contains(*layer));
-                    self.stuck.retain(|layer, _| !layers.contains(*layer));
+                    self.stuck.remove(layers);
                 }
             }
             _ => {}
@@ -212,7 +215,7 @@ impl Resync {
         self.phase != Phase::Survey
             && !self.is_deferred(layer)
             && !self.pending.contains_key(&layer)
-            && !self.stuck.contains_key(&layer)
+            && !self.stuck.contains(layer)
             && self.copied.get(&layer).is_none_or(|covered| seq > *covered)
     }
 
@@ -237,13 +240,13 @@ impl Resync {
     /// How far it is.
     pub(crate) fn progress(&self, device: DeviceId) -> ResyncProgress {
         let deferred = self.deferred_from.map_or(0, |_| self.deferred.max(1));
-        let layers_left = (self.pending.len() + self.stuck.len()) as u64 + deferred;
+        let layers_left = (self.pending.len() + self.stuck.count()) as u64 + deferred;
         ResyncProgress {
             device,
             layers_total: self.layers_copied + layers_left,
             layers_left,
             bytes_copied: self.bytes_copied,
-            layers_stuck: self.stuck.len() as u64,
+            layers_stuck: self.stuck.count() as u64,
         }
     }
 }

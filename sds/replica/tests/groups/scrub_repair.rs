@@ -2,6 +2,7 @@
 
 use crate::world::clients::layer;
 use crate::world::{Options, World};
+use sds_api::block::{CHUNK_BLOCKS, LayerKey};
 use sds_replica::Event;
 
 /// Two copies with four blocks of data, on which nobody waits for anything.
@@ -66,6 +67,19 @@ fn a_block_that_is_bad_everywhere_is_said_to_be_lost_and_nothing_is_made_up() {
     world.run(3_000, |_| false);
     assert!(world.bad_blocks.contains(&false) && !world.bad_blocks.contains(&true), "{:?}", world.bad_blocks);
     assert!(world.nodes.iter().all(|node| node.store.bad.contains(&(layer(0), 1))));
+}
+
+#[test]
+fn a_secondary_asks_once_in_each_scrub_for_a_block_that_is_known_to_be_lost() {
+    let mut world = written();
+    let secondary = 1 - world.primary().unwrap();
+    (0..2).for_each(|node| spoil(&mut world, node, 1));
+    let [first, second] = [(); 2].map(|()| {
+        find(&mut world, secondary, 1);
+        world.run(1_000, |_| false);
+        world.member_questions
+    });
+    assert_eq!(second - first, 1);
 }
 
 #[test]
@@ -219,4 +233,57 @@ fn the_only_copy_calls_nothing_lost_after_a_scrub_and_asks_again_after_the_next(
     assert!(!world.nodes[primary].store.bad.is_empty(), "a bad sector is not read over and over");
     find(&mut world, primary, 1);
     assert!(world.run(1_000, |world| world.nodes[primary].store.bad.is_empty()), "{}", world.state());
+}
+
+/// All blocks of two chunks, which are too many to be copied as lost at once.
+fn two_chunks() -> impl Iterator<Item = (LayerKey, u16)> {
+    (0..2).flat_map(|chunk| (0..CHUNK_BLOCKS).map(move |block| (layer(chunk), block)))
+}
+
+/// A pair whose other member has returned half a minute ago. Neither can read those two chunks. Returns the primary too.
+fn with_a_stuck_copy() -> (World, usize) {
+    let mut world = World::healthy(Options { retained_bytes: 0, ..Options::quiet(2) });
+    let write = |world: &mut World, halves| {
+        for chunk in 0..2 {
+            let op = world.begin(0, chunk, 0, halves, true);
+            world.wait(0, op).unwrap();
+        }
+    };
+    write(&mut world, 2 * u64::from(CHUNK_BLOCKS));
+    let primary = world.primary().unwrap();
+    world.run(200, |_| false);
+    world.step(1 - primary, Event::WantState);
+    world.run(200, |_| false);
+    world.crash(1 - primary, 9);
+    assert!(world.run(5_000, |world| world.manager.config.isr.len() == 1));
+    write(&mut world, 2);
+    world.nodes.iter_mut().for_each(|node| node.store.bad.extend(two_chunks()));
+    world.start(1 - primary);
+    assert!(!world.run(30_000, World::is_healthy), "the copy waits for the disk to recover");
+    (world, primary)
+}
+
+#[test]
+fn a_copy_that_waits_for_a_bad_disk_does_not_ask_for_its_blocks_at_every_try() {
+    let (mut world, _) = with_a_stuck_copy();
+    let asked = world.spare_questions;
+    assert!(asked >= two_chunks().count(), "{asked} questions");
+    assert!(!world.run(20_000, |world| world.spare_questions > asked));
+}
+
+#[test]
+fn a_learner_is_asked_once_more_before_blocks_are_copied_as_lost() {
+    let (mut world, primary) = with_a_stuck_copy();
+    world.nodes[1 - primary].store.bad.clear();
+    assert!(world.run(40_000, World::is_healthy), "{}", world.state());
+    // The learner has missed a write to the first block.
+    let op = world.begin(0, 1, 2, 2 * u64::from(CHUNK_BLOCKS - 1), false);
+    assert!(world.wait(0, op).is_ok());
+}
+
+#[test]
+fn a_copy_goes_on_at_the_next_try_when_the_bad_disk_recovers() {
+    let (mut world, primary) = with_a_stuck_copy();
+    world.nodes[primary].store.bad.clear();
+    assert!(world.run(6_000, World::is_healthy), "{}", world.state());
 }

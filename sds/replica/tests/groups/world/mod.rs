@@ -183,6 +183,10 @@ pub struct World {
     /// Blocks in those that were sent in part.
     pub patched_blocks: usize,
     pub resets: u64,
+    /// Questions for blocks to copies that are not in sync.
+    pub spare_questions: usize,
+    /// The same to in-sync copies.
+    pub member_questions: usize,
     /// Comparisons that have ended, and what differed.
     pub compared: Vec<(bool, Vec<(sds_api::block::LayerKey, DeviceId)>)>,
     /// Replicas that went on with a part of the group.
@@ -275,6 +279,8 @@ impl World {
             copies: 0,
             patched_blocks: 0,
             resets: 0,
+            spare_questions: 0,
+            member_questions: 0,
             compared: Vec::new(),
             given_up: 0,
             allow_medium: false,
@@ -501,6 +507,8 @@ impl World {
                         self.patched_blocks += copy.block_count();
                     }
                     PeerBody::Reset { .. } => self.resets += 1,
+                    PeerBody::FetchSpare { .. } => self.spare_questions += 1,
+                    PeerBody::FetchBlocks { .. } => self.member_questions += 1,
                     _ => {}
                 }
                 let PeerMessage { pg: sent, .. } = &message;
