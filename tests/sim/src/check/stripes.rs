@@ -108,7 +108,9 @@ impl World {
     pub(crate) fn has_row_out_of_reach(&self) -> bool {
         let node_of = |device: DeviceId| self.core.directory.devices.get(&device).map(|(node, _)| *node);
         let answers = |config: &PgConfig, holder: DeviceId| {
-            let is_open = self.data_nodes().any(|server| server.open_stores().any(|(device, _)| device == holder));
+            // A server that has started without the managers answers nobody.
+            let mut registered = self.data_nodes().filter(|server| server.incarnation().is_some());
+            let is_open = registered.any(|server| server.open_stores().any(|(device, _)| device == holder));
             let ends = node_of(holder).zip(config.primary.and_then(node_of));
             let is_linked = ends.is_some_and(|(one, other)| {
                 !self.core.net.is_cut(one, other) && !self.core.net.is_cut(other, one) && !self.is_flapping(one)
