@@ -8,6 +8,7 @@ use mdm_api::coding::PositionId;
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::LayerKey;
+use sds_api::checksum::crc32c;
 use sds_api::open::OPEN_VERSION;
 
 use super::copies::{Block, Blocks, Copy};
@@ -172,6 +173,7 @@ impl World {
     /// After the faults, no block stays lost that a working disk has. Servers before 0.4.0 cannot be asked for it.
     pub(crate) fn check_returned_copies(&mut self) -> Result<(), String> {
         let end = self.core.now + REPAIRED_WITHIN;
+        let mut restarted = BTreeSet::new();
         while self.core.plan.peer_version == OPEN_VERSION
             && self.core.watch.failure.is_none()
             && let Some((block, device)) = self.unused_good_copy()
@@ -179,10 +181,28 @@ impl World {
             if self.core.now >= end {
                 return Err(self.wrong(&format!("I46: {block:?} stays lost, although {device} has it")));
             }
+            // A store replays its journal only after a crash, so the guide on lost blocks says to kill its server.
+            if self.core.now >= end - REPAIRED_WITHIN / 2
+                && self.is_only_in_journal(block, device)
+                && restarted.insert(device)
+            {
+                let (node, _) = self.core.directory.devices[&device];
+                self.crash(node, false);
+                self.start(node);
+            }
             self.resume_rebuilds()?;
             self.run_for(REPAIRED_WITHIN / 8);
         }
         Ok(())
+    }
+
+    /// True if the disk has the content of the block before its data area, and nowhere in it.
+    fn is_only_in_journal(&self, (_, _, checksum): Block, device: DeviceId) -> bool {
+        let (data, end) = (self.core.plan.data_offset(), self.core.plan.device_bytes);
+        self.slot_of(device).is_some_and(|slot| {
+            let has = |from, to| slot.disk.held(from, to).any(|(_, bytes)| crc32c(bytes) == checksum);
+            has(0, data) && !has(data, end)
+        })
     }
 
     fn unused_good_copy(&self) -> Option<(Block, DeviceId)> {
