@@ -12,6 +12,9 @@ use mdm_client::{Connector, MdmClient, Members, pki};
 use crate::build::program;
 use crate::state::State;
 
+/// Longer than the metadata managers wait for a device to be formatted, which writes up to 4 GiB.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(150);
+
 /// A logged-in administrator, usable from code that is not async.
 pub struct Admin {
     runtime: tokio::runtime::Runtime,
@@ -47,7 +50,7 @@ impl Admin {
         let mut id = [0; 16];
         getrandom::fill(&mut id)?;
         let request = Request::Admin { request_id: u128::from_le_bytes(id), command };
-        match self.ask(request, Duration::from_secs(60))? {
+        match self.ask(request, CHANGE_TIMEOUT)? {
             Response::Command(answer) => Ok(answer),
             other => bail!("unexpected answer: {other:?}"),
         }
