@@ -17,6 +17,10 @@ use object_store::{
 };
 use tokio::sync::Notify;
 
+/// A request to the place takes one turn of its task. A sleep takes many, so that it ends after requests that began with it,
+/// however busy the machine is.
+const TURNS_IN_A_SLEEP: usize = 32;
+
 /// What happens to whoever writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -409,6 +413,9 @@ impl Clock for HostClock {
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         let place = self.place.clone();
         Box::pin(async move {
+            for _ in 0..TURNS_IN_A_SLEEP {
+                tokio::task::yield_now().await;
+            }
             tokio::time::sleep(Duration::from_millis(1)).await;
             place.pass(time);
         })
