@@ -44,6 +44,8 @@ pub const WRONG_BYTES: &str = "wrong bytes were served (P3)";
 /// Of so many steps of data servers, one ends with a recount of its stores, which visits all their layers. The number
 /// is prime, so that servers which take turns are all met.
 const STEPS_PER_RECOUNT: u64 = 211;
+/// A change that rests on a heartbeat is in the log within this time.
+const REPORT_AGE: Time = 2 * SECOND;
 
 /// What is watched all the time.
 #[derive(Debug, Default)]
@@ -80,6 +82,8 @@ pub struct Watch {
     pub stalled_once: BTreeSet<NodeId>,
     /// Devices that were ever marked as slow.
     pub marked_slow: BTreeSet<DeviceId>,
+    /// When each device last told a manager that it is too full for a new copy.
+    pub nearly_full_at: BTreeMap<DeviceId, Time>,
     /// Configurations that were looked at.
     pub configs: u64,
     /// The newest revision that any metadata manager has had.
@@ -171,7 +175,9 @@ impl Watch {
                     trace.word(config.epoch.0);
                     trace.line(now, || format!("mdm@{node}: {}", describe(config)));
                     let before = self.newest.get(pg).filter(|_| is_next);
-                    let spread = before.map_or(Ok(()), |before| check_spread(state, before, config));
+                    let lacks_space =
+                        |device: &DeviceId| self.nearly_full_at.get(device).is_some_and(|at| now < at + REPORT_AGE);
+                    let spread = before.map_or(Ok(()), |before| check_spread(state, before, config, lacks_space));
                     if let Err(text) = spread.and_then(|()| self.check(config, is_news, is_next, marks)) {
                         return self.fail(now, format!("{text}: {config:?} after {:?}", self.newest.get(pg)));
                     }
@@ -315,16 +321,22 @@ impl Watch {
 }
 
 /// P6: two copies in one fault unit count as one. For their sake, a group never gives up a usable member in another unit.
-fn check_spread(state: &State, before: &PgConfig, config: &PgConfig) -> Result<(), String> {
+fn check_spread(
+    state: &State,
+    before: &PgConfig,
+    config: &PgConfig,
+    lacks_space: impl Fn(&DeviceId) -> bool,
+) -> Result<(), String> {
     let copies = state.storage_pools().get(&config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
     let spread = state.spread(config.isr.iter().copied());
     if spread >= copies || config.isr.iter().filter(|device| state.is_counted(**device)).count() < copies {
         return Ok(());
     }
     let members = || config.isr.iter().chain(&config.learners).copied();
-    // A learner may also be dropped because it is leaving, or because another one is nearer to the end.
+    // A learner may also be dropped because it is leaving or lacks space, or because another one is nearer to the end.
     let is_needed = |device: &&DeviceId| {
-        let counts = before.isr.contains(device) || state.is_counted(**device) && config.learners.is_empty();
+        let counts = before.isr.contains(device)
+            || state.is_counted(**device) && config.learners.is_empty() && !lacks_space(device);
         counts && state.is_fit(**device) && state.spread(members().chain([**device])) > state.spread(members())
     };
     match before.isr.iter().chain(&before.learners).find(is_needed) {

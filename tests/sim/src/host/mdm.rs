@@ -461,7 +461,11 @@ impl MdmHost {
                 let request: Request = *request;
                 self.step(core, Event::Request { key: RequestKey { connection, id }, request });
             }
-            ControlMessage::Heartbeat(heartbeat) => self.step(core, Event::Heartbeat { connection, heartbeat }),
+            ControlMessage::Heartbeat(heartbeat) => {
+                let nearly_full = heartbeat.devices.iter().filter(|report| report.nearly_full);
+                core.watch.nearly_full_at.extend(nearly_full.map(|report| (report.device, core.now)));
+                self.step(core, Event::Heartbeat { connection, heartbeat });
+            }
             ControlMessage::Follow { view, have } => self.step(core, Event::Follow { connection, view, have }),
             _ => return false,
         }
