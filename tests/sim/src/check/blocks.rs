@@ -74,13 +74,17 @@ impl World {
             is_known_damaged(device)
                 || self.slot_of(*device).is_none_or(|slot| !slot.disk.is_sound() || slot.is_lost || is_dead(slot))
         };
-        let exposed = state.pgs().iter().filter(|(_, record)| {
-            let lacks_shards = |row: &Row| row.spare_shards(|holder| !is_bad(&holder)) < 0;
-            record.config.isr.iter().all(is_bad) || record.config.extra.rows.iter().any(lacks_shards)
-        });
-        let exposed: Vec<PgId> = exposed.map(|(pg, _)| *pg).collect();
+        let lacks_shards = |config: &PgConfig| {
+            config.extra.rows.iter().any(|row: &Row| row.spare_shards(|holder| !is_bad(&holder)) < 0)
+        };
+        let configs = || state.pgs().values().map(|record| &record.config);
+        let exposed = configs().filter(|config| config.isr.iter().all(is_bad) || lacks_shards(config));
+        let exposed: Vec<PgId> = exposed.map(|config| config.pg).collect();
+        // Unlike a dead disk, one that was rolled back answers. A stripe that lacks too many shards then fails its reads.
+        let loses_stripes = self.core.marks.count("F39") > 0 && configs().any(lacks_shards);
         let absent = Vec::from_iter(state.devices().keys().copied().filter(|device| !state.is_fit(*device)));
         let noticed = Vec::from_iter(state.devices().values().filter(|device| device.suspect).map(|device| device.id));
+        self.core.watch.may_lose_blocks |= loses_stripes;
         self.core.watch.exposed.extend(exposed);
         self.core.watch.last_copies.absent_at.extend(absent.into_iter().map(|device| (device, self.core.now)));
         noticed.into_iter().for_each(|device| self.unpin_image(device));
