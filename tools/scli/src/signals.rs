@@ -1,6 +1,7 @@
 //! Handles interrupts (Ctrl-C, the end of a terminal or session) during work that needs cleanup.
 
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -10,6 +11,11 @@ use crate::progress::remark;
 
 /// How many signals have come. See [`ends_at_once`] for those that end the process as they always do.
 static COUNT: OnceLock<watch::Sender<u32>> = OnceLock::new();
+
+/// When the first one came.
+static FIRST_AT: OnceLock<Instant> = OnceLock::new();
+/// Signals within this time are one request. `timeout` sends one to the command, and then one to its process group.
+const SAME_REQUEST: Duration = Duration::from_secs(1);
 
 /// Runs `work` until it finishes or is interrupted. After an interrupt the caller cleans up and exits.
 pub async fn unless_interrupted<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -65,7 +71,7 @@ fn watch_signals() -> watch::Sender<u32> {
 
 async fn count_signals(mut signal: Signal, number: i32, count: watch::Sender<u32>) {
     while signal.recv().await.is_some() {
-        if ends_at_once(number, *count.borrow(), count.receiver_count()) {
+        if ends_at_once(number, FIRST_AT.get_or_init(Instant::now).elapsed(), count.receiver_count()) {
             std::process::exit(128 + number);
         }
         count.send_modify(|count| *count += 1);
@@ -73,8 +79,8 @@ async fn count_signals(mut signal: Signal, number: i32, count: watch::Sender<u32
 }
 
 /// A terminal that closes sends two hangups, one through its shell. The second one is no request to skip the cleanup.
-fn ends_at_once(number: i32, earlier: u32, listeners: usize) -> bool {
-    listeners == 0 || earlier > 0 && number != SignalKind::hangup().as_raw_value()
+fn ends_at_once(number: i32, since_first: Duration, listeners: usize) -> bool {
+    listeners == 0 || since_first >= SAME_REQUEST && number != SignalKind::hangup().as_raw_value()
 }
 
 #[cfg(test)]
@@ -82,9 +88,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_signal_skips_the_cleanup_unless_it_is_a_hangup() {
+    fn a_later_signal_skips_the_cleanup_unless_it_is_a_hangup_or_follows_at_once() {
         let [interrupt, hangup] = [SignalKind::interrupt(), SignalKind::hangup()].map(|kind| kind.as_raw_value());
-        assert!(!ends_at_once(interrupt, 0, 1) && ends_at_once(interrupt, 1, 1));
-        assert!(!ends_at_once(hangup, 1, 1) && ends_at_once(hangup, 0, 0));
+        assert!(!ends_at_once(interrupt, SAME_REQUEST / 10, 1) && ends_at_once(interrupt, SAME_REQUEST, 1));
+        assert!(!ends_at_once(hangup, SAME_REQUEST, 1) && ends_at_once(hangup, Duration::ZERO, 0));
     }
 }
