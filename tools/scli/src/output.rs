@@ -1,6 +1,5 @@
 //! Tables for people, JSON for programs.
 
-use comfy_table::Table;
 use daemon::printing::print;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_client::ClientError;
@@ -34,7 +33,7 @@ pub fn print_system(row: Row, alerts: &[Row], format: Format) -> anyhow::Result<
     }
     let is_shown = |key: &str, value: &Value| key != "alerts" && !(key == "rebuild_waits_for" && value.is_null());
     let fields = Row(row.0.into_iter().filter(|(key, value)| is_shown(key, value)).collect());
-    print_line(&vertical(&fields).to_string())?;
+    print_line(&vertical(&fields))?;
     if !alerts.is_empty() {
         print_line(&format!("\n{}", report::alerts(alerts, report::columns())))?;
     }
@@ -59,7 +58,7 @@ pub fn print_list(command: &str, rows: &[Row], format: Format) -> anyhow::Result
 pub fn print_object(row: Row, format: Format) -> anyhow::Result<()> {
     Ok(print_line(&match format {
         Format::Json => serde_json::to_string_pretty(&row.into_object())?,
-        Format::Table | Format::Wide => vertical(&row).to_string(),
+        Format::Table | Format::Wide => vertical(&row),
     })?)
 }
 
@@ -110,12 +109,13 @@ pub fn table_text(command: &str, rows: &[Row], format: Format) -> String {
     if format == Format::Wide { table::wide(rows) } else { table::fitted(command, rows) }
 }
 
-fn vertical(row: &Row) -> Table {
+/// One long value must not make all lines long.
+fn vertical(row: &Row) -> String {
     let mut table = table::plain();
     for (key, value) in &row.0 {
         table.add_row([heading(key), cell(key, value)]);
     }
-    table
+    table.trim_fmt()
 }
 
 #[cfg(test)]
@@ -130,6 +130,12 @@ mod tests {
         let shown = refusal(&ClientError::Unavailable("nobody answers".to_owned()).into());
         assert_eq!(shown["error"]["code"], json!(10_000));
         assert_eq!(refusal(&anyhow::anyhow!("no such file"))["error"]["code"], Value::Null);
+    }
+
+    #[test]
+    fn a_long_value_pads_no_other_line() {
+        let text = vertical(&Row(vec![("name", json!("daily")), ("volumes", json!(vec!["volume"; 1000]))]));
+        assert_eq!(text.lines().filter(|line| line.len() > 100).count(), 1);
     }
 
     #[test]
