@@ -1,6 +1,5 @@
 //! Forms of the console that were sent: carried out, or shown again with what was typed.
 
-use daemon::password::random_bytes;
 use futures_util::future::join_all;
 use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer};
@@ -114,12 +113,15 @@ impl Gateway {
     }
 
     async fn add_host_with_secret(&self, session: &Session, add: NvmeCommand) -> Result<Outcome, Refusal> {
-        let secret = Secret::from_random(random_bytes().map_err(|error| Refusal::unsupported(error.to_string()))?);
+        let secret =
+            Secret::from_random(mdm_net::clock::random().map_err(|error| Refusal::unsupported(error.to_string()))?);
         let CommandAnswer::Object { id } = self.change(session, AdminCommand::Nvme(add)).await? else {
             return Err(unexpected());
         };
         let text = secret.to_text();
-        self.change(session, AdminCommand::Nvme(NvmeCommand::first_secret(SdcId(id), secret))).await?;
+        let set = self.change(session, AdminCommand::Nvme(NvmeCommand::first_secret(SdcId(id), secret))).await;
+        let message = "The host was added, but did not get its secret: remove it, and add it again".to_owned();
+        set.map_err(|refusal| Refusal { detail: refusal.message, message, ..refusal })?;
         Ok(Outcome::Secret("Secret of the NVMe host", text))
     }
 

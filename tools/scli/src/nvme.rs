@@ -1,14 +1,13 @@
 //! What the verbs for NVMe hosts need beside a request.
 
-use mdm_net::small_file;
-
 use anyhow::{Context, bail};
-use daemon::password::random_bytes;
 use mdm_api::command::{AdminCommand, CommandAnswer, Query, QueryAnswer};
 use mdm_api::epoch::Revision;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::nvme::{NvmeCommand, Secret};
+use mdm_net::clock::random;
+use mdm_net::small_file;
 use mdm_view::nvme::{device_path, hosts};
 
 use crate::ask::{Outcome, command, query};
@@ -16,7 +15,7 @@ use crate::session::Session;
 
 /// Adds a host, and gives it a new secret. It has no volumes in between.
 pub async fn add_host_with_secret(session: &Session, add: NvmeCommand) -> anyhow::Result<Outcome> {
-    let secret = Secret::from_random(random_bytes()?);
+    let secret = Secret::from_random(random()?);
     let CommandAnswer::Object { id } = command(session, AdminCommand::Nvme(add)).await? else {
         bail!("unexpected answer")
     };
