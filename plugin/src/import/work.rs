@@ -268,6 +268,13 @@ impl<'a> Import<'a> {
             "Volume '{name}' is in Ashlar. Start its containers with `--volume-driver {driver}`, or set `driver: {driver}` in the \
              Compose file."
         ))?;
+        // Docker gives a driver no options for a volume that exists.
+        if !self.record.options.contains_key("policy") {
+            say(
+                "It has no policy for snapshots or backups, and `driver_opts` in a Compose file will not give it one. Use \
+                 `scli policy attach`.",
+            )?;
+        }
         say(&match (&self.record.origin, self.source.fate()) {
             (_, Fate::SetAside) => format!(
                 "The old data is in the local volume '{0}'. When you no longer need it: `docker volume rm {0}`",
