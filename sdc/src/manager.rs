@@ -356,6 +356,11 @@ impl Manager {
         self.table.look(volume, |slot| slot.device.clone()).flatten()
     }
 
+    /// The block device of each volume that has one here, and the mount point of each share.
+    pub(crate) fn devices(&self) -> BTreeMap<VolumeId, PathBuf> {
+        self.status().volumes.into_iter().filter_map(|local| Some((local.volume, local.device?.into()))).collect()
+    }
+
     /// The volume's device, if there should be none and nobody is taking it away: the caller does.
     pub fn take_unwanted(&self, volume: VolumeId) -> Option<Attached> {
         let take = |slot: &mut Slot| {

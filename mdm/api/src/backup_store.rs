@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalogue::CatalogueHead;
 use crate::ids::SdcId;
 
 /// A data client repeats its reports this often, in milliseconds.
@@ -45,6 +46,9 @@ pub struct StoreCheck {
     pub free_bytes: Option<u64>,
     /// `None` until it was counted.
     pub contents: Option<StoreContents>,
+    /// Set in a client's report if it has read the store's backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub catalogue: Option<CatalogueHead>,
 }
 
 impl StoreCheck {

@@ -13,6 +13,7 @@ use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
 use crate::backup_store::{StoreCheck, StoreView};
 use crate::capacity::{Compress, PoolCapacity, is_default};
+use crate::catalogue::{CataloguePage, StoreCatalogue};
 use crate::coding::CodingCommand;
 use crate::coding_estimate::PoolEstimate;
 use crate::comparison::Comparison;
@@ -718,6 +719,10 @@ pub enum Query {
     BackupStore(String, Box<StoreCheck>),
     /// This is how full the volumes of my host are, and who uses them. Answered with `Noted`.
     FileSystems(HostReport),
+    /// These are some of the backups in a store. Answered with `CatalogueFrom` or `Noted`.
+    Catalogue(CataloguePage),
+    /// Which backups do the named stores have?
+    Backups,
 }
 
 /// An answer to a question.
@@ -749,6 +754,9 @@ pub enum QueryAnswer {
     Shares(ShareAssignments),
     /// To `BackupStore`: true if the store was found empty, although this system has backups there.
     BackupStore(bool),
+    /// To `BackupStore` or `Catalogue`: the leader wants the store's backups from this position on.
+    CatalogueFrom(u32),
+    Backups(Vec<StoreCatalogue>),
 }
 
 /// Everything there is to see, at one revision.

@@ -62,7 +62,7 @@ pub const CONTROL_VERSION_MIN: u16 = 12;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds
 /// of entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = Feature::ExpiringDockerTokens.log_rules();
+pub const LOG_RULES: u16 = Feature::BackupSets.log_rules();
 /// The rules that every member knows: those of release 0.5.0. A leader brings them in force before it logs anything else.
 pub const LOG_RULES_MIN: u16 = Feature::ErasureCoding.log_rules();
 

@@ -83,6 +83,8 @@ pub enum Feature {
     NvmeHostIps,
     /// The password in a token for a Docker host expires with that token.
     ExpiringDockerTokens,
+    /// An application's volumes are backed up and replaced together, and the records of backups follow their stores.
+    BackupSets,
 }
 
 impl Feature {
@@ -125,6 +127,7 @@ impl Feature {
             ErasedDisks => (32, [0, 6]),
             NvmeHostIps => (33, [0, 6]),
             ExpiringDockerTokens => (34, [0, 6]),
+            BackupSets => (35, [0, 6]),
         }
     }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::ObjectRef;
 use crate::ids::{JobId, SdcId, VolumeId, VtreeId};
+use crate::restore::RestoreOrder;
 
 /// On the snapshot of a volume's newest backup: its store. The next backup reads only what differs from this snapshot.
 pub const BACKUP_STORE_LABEL: &str = "backup.target";
@@ -16,6 +17,8 @@ pub const BACKUP_STORE_LABEL: &str = "backup.target";
 pub const BACKUP_UNFINISHED_LABEL: &str = "backup.unfinished";
 /// On a volume that is being restored: the id of the backup.
 pub const RESTORING_LABEL: &str = "backup.restoring";
+/// In a backup: a host could not sync its file systems before the snapshot.
+pub const BACKUP_UNSYNCED_LABEL: &str = "backup.unsynced";
 /// On what `scli` 0.2.0 created for a move: the volume that it was to move.
 pub const OLD_MOVE_LABEL: &str = "move.for";
 
@@ -43,6 +46,10 @@ pub enum JobOrder {
         volume_bytes: u64,
         labels: BTreeMap<String, String>,
     },
+    /// As `Backup`, for the volumes of a [set](crate::backup_set). Each gets a job, and the answer names the first.
+    BackupSet { volumes: Vec<ObjectRef>, store: String, keep: Option<u32>, is_new_store: bool },
+    /// Each of its volumes gets a job, and the answer names the first.
+    RestoreSet(Box<RestoreOrder>),
 }
 
 /// The kind of a job.
@@ -136,6 +143,9 @@ pub struct JobView {
     pub written_bytes: u64,
     /// Remarks of the runner, such as the number of old backups that it removed.
     pub notes: Vec<String>,
+    /// The same in all jobs that back up or restore one set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
 }
 
 impl JobView {

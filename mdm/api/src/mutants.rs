@@ -200,6 +200,12 @@ pub enum Mutant {
     ForgetJournalPositions,
     /// I62: a new primary removes a member that has more committed entries, and leads.
     LeadWhileBehind,
+    /// I64: after an abandoned snapshot, each backup of a set takes a new one alone.
+    RetakeEachVolumeAlone,
+    /// I64: retention does not look at the other backups of a set.
+    ExpireEachVolumeAlone,
+    /// I53: the backups of a policy are not read back.
+    SkipReadBack,
 }
 
 impl Mutant {
@@ -301,6 +307,9 @@ impl Mutant {
         Self::NamesBeforeCheckpoint,
         Self::NamesOfOneLayer,
         Self::EncodeKeepsVersion,
+        Self::RetakeEachVolumeAlone,
+        Self::ExpireEachVolumeAlone,
+        Self::SkipReadBack,
     ];
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calendar::{Calendar, Weekdays};
 use crate::capacity::is_default;
+use crate::catalogue::Verification;
 use crate::command::ObjectRef;
 use crate::ids::{PolicyId, VolumeId};
 use crate::model::Volume;
@@ -15,12 +16,16 @@ use crate::replication::Part;
 pub const CONTAINER_POLICY_LABELS: [&str; 2] = ["docker.policy", "csi.policy"];
 /// On a snapshot of a policy: `POLICY/NUMBER`, the policy's id and the snapshot's number among those of its volume.
 pub const POLICY_SNAPSHOT_LABEL: &str = "snapshot.policy";
+/// On a snapshot of a policy: a host could not sync its file systems before.
+pub const SNAPSHOT_UNSYNCED_LABEL: &str = "snapshot.unsynced";
 /// In a backup of a policy: `POLICY/VOLUME`, the ids of both. Retention counts only backups with the same value.
 pub const POLICY_BACKUP_LABEL: &str = "backup.policy";
 /// In a backup: the policies that had its volume by name, with commas between them. On a restored volume: those that it still lacks.
 pub const ATTACHED_POLICIES_LABEL: &str = "backup.policies";
 /// On such a restored volume: the name of its original. It gets the policies when it has this name.
 pub const ORIGINAL_NAME_LABEL: &str = "backup.original-name";
+/// On a restored volume that has another name than its original: the name of that in Docker, which it also gets then.
+pub const ORIGINAL_DOCKER_NAME_LABEL: &str = "backup.original-docker-name";
 
 /// The shortest interval, in seconds.
 pub const EVERY_S_MIN: u64 = 60;
@@ -55,6 +60,20 @@ pub struct PolicySettings {
     /// Each backup is read back, and compared with its snapshot.
     #[serde(skip_serializing_if = "is_default")]
     pub verifies: bool,
+    /// Nothing of a backup is read back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub skips_verification: bool,
+}
+
+impl PolicySettings {
+    /// How much of each backup is read back.
+    pub fn verification(&self) -> Verification {
+        match (self.verifies, self.skips_verification) {
+            (true, _) => Verification::Full,
+            (false, false) => Verification::Partial,
+            (false, true) => Verification::Off,
+        }
+    }
 }
 
 /// New [settings](PolicySettings). What is `None` or empty stays as it is. The label `""` selects no volumes.
@@ -70,6 +89,9 @@ pub struct PolicyUpdate {
     pub time_zone: Option<String>,
     pub keep_by_date: [Option<u32>; 3],
     pub verifies: Option<bool>,
+    /// Counts only if `verifies` is set.
+    #[serde(skip_serializing_if = "is_default")]
+    pub skips_verification: bool,
 }
 
 impl PolicyUpdate {
@@ -87,7 +109,9 @@ impl PolicyUpdate {
     pub fn apply(&self, settings: &mut PolicySettings) {
         settings.every_s = self.every_s.unwrap_or(settings.every_s);
         settings.at_s = self.at_s.unwrap_or(settings.at_s);
-        settings.verifies = self.verifies.unwrap_or(settings.verifies);
+        if let Some(verifies) = self.verifies {
+            (settings.verifies, settings.skips_verification) = (verifies, self.skips_verification);
+        }
         if !self.keep.is_empty() {
             settings.keep.clone_from(&self.keep);
         }

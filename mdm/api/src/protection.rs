@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::capacity::is_default;
+use crate::epoch::Revision;
 use crate::ids::{SystemId, VolumeId};
 use crate::job::BACKUP_STORE_LABEL;
 use crate::model::Volume;
@@ -35,6 +37,36 @@ pub struct BackupTimes {
     pub newest_s: u64,
     /// The newest one that was compared with its snapshot.
     pub verified_s: Option<u64>,
+    /// The revision of the map in which the newest one was recorded.
+    #[serde(skip_serializing_if = "is_default")]
+    pub recorded: Revision,
+    /// Set while the store lacks one of the two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left: Option<BackupsLeft>,
+}
+
+/// What a store still has of a volume, after its newest or its newest verified backup was removed or damaged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupsLeft {
+    /// The newest backup that can be restored. 0 if there is none.
+    pub newest_s: u64,
+    /// The newest one of those that was compared with its snapshot.
+    pub verified_s: Option<u64>,
+    /// The newest backup is still there, but damaged.
+    pub is_damaged: bool,
+}
+
+impl BackupTimes {
+    /// The newest backup that can be restored, as far as is known. 0 if there is none.
+    pub fn usable_s(&self) -> u64 {
+        self.left.map_or(self.newest_s, |left| left.newest_s)
+    }
+
+    /// The same of those that were compared with their snapshots.
+    pub fn usable_verified_s(&self) -> Option<u64> {
+        self.left.map_or(self.verified_s, |left| left.verified_s)
+    }
 }
 
 /// Why a volume lacks the protection that it should have.

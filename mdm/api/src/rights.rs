@@ -171,10 +171,11 @@ impl Request {
                 | Query::Job(_)
                 | Query::Scope
                 | Query::Protection
+                | Query::Backups
                 | Query::RoleChange(..),
             ) => Some(Monitor),
             Self::Query(Query::Shares(_) | Query::BackupStore(..)) => None,
-            Self::Query(Query::FileSystems(_)) => Some(Configure),
+            Self::Query(Query::FileSystems(_) | Query::Catalogue(_)) => Some(Configure),
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),

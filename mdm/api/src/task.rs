@@ -26,6 +26,8 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const TEXT_BYTES_MAX: usize = 512;
 /// The most notes of a task.
 pub const NOTES_MAX: usize = 8;
+/// The most syncs that a client is asked for at a time.
+pub const SYNCS_MAX: usize = 128;
 
 /// One attempt at one step of a job. The later tasks of a job have greater ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -91,6 +93,9 @@ pub struct BackupTaskExtra {
     /// More backups of its policy follow at once, and each would stop a cleanup. So it frees no space.
     #[serde(skip_serializing_if = "is_default")]
     pub leaves_cleanup: bool,
+    /// Nothing of the backup is read back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub skips_verification: bool,
 }
 
 /// What a task does.
@@ -111,6 +116,11 @@ pub enum Work {
         backup: String,
         volume: TaskVolume,
         position: u64,
+    },
+    /// Reads the labels of a backup, and sends [`TaskEvent::Labels`].
+    ReadLabels {
+        store: String,
+        backup: String,
     },
 }
 
@@ -148,6 +158,18 @@ pub struct RunnerReport {
     /// The names of the keys that it has for encrypted volumes.
     pub keys: Vec<String>,
     pub tasks: Vec<(TaskId, TaskProgress)>,
+    /// The numbers of the syncs that have ended, each with whether it has succeeded. Unset by clients of release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub synced: Option<Vec<(u64, bool)>>,
+}
+
+/// Asks a client to sync the file systems that its host has mounted from a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SyncRequest {
+    /// Tells it from earlier requests.
+    pub number: u64,
+    /// The volume.
+    pub volume: VolumeId,
 }
 
 /// The answer to a [`RunnerReport`].
@@ -157,6 +179,9 @@ pub struct Assignments {
     pub tasks: Vec<Task>,
     /// The URLs of the stores that the client's jobs still need. It forgets the credentials of the others.
     pub stores: Vec<String>,
+    /// At most [`SYNCS_MAX`]. The client forgets all others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub syncs: Vec<SyncRequest>,
 }
 
 /// What has happened to a task. All but `Progress` and `Verified` end it.
@@ -192,4 +217,6 @@ pub enum TaskEvent {
     },
     /// The backup has read back equal to its snapshot.
     Verified,
+    /// The labels of the backup that is to be restored.
+    Labels(BTreeMap<String, String>),
 }

@@ -1,6 +1,7 @@
 //! The pages of jobs and policies, and what the page of a volume says about them.
 
 use maud::{Html, html};
+use mdm_api::catalogue::Verification;
 use mdm_api::command::SystemView;
 use mdm_api::job::{JobState, JobView};
 use mdm_api::model::Volume;
@@ -33,6 +34,9 @@ pub fn job(seen: &Seen<'_>, job: &JobView) -> Sheet {
             (fact("Volume", links::named(view, "volume", &job.volume_name)))
             (fact(if job.vtree.is_some() { "Pool" } else { "Store" }, &job.target))
             @if let Some(backup) = &job.backup { (fact("Backup", backup)) }
+            @for other in view.jobs.iter().filter(|other| other.id != job.id && job.set.is_some() && other.set == job.set) {
+                (fact("Same set", html! { (links::to("job", other.id.0, &other.volume_name)) ", " (other.state.word()) }))
+            }
             @if let Some(runner) = job.runner { (fact("Client", links::client(view, runner))) }
             (fact("Started", format!("{}, by {}", date(job.created_s), job.requester)))
             @if let Some(ended_s) = job.ended_s { (fact("Ended", date(ended_s))) }
@@ -59,7 +63,13 @@ pub fn policy(seen: &Seen<'_>, own: &PolicyView) -> Sheet {
                 None => (fact("Snapshots", capital(&schedule(settings)))),
             }
             (fact("Kept of each volume", retention(settings)))
-            @if settings.verifies { (fact("Verification", "Each backup is read back")) }
+            @if settings.store.is_some() {
+                (fact("Read back", match settings.verification() {
+                    Verification::Full => "All data, which is compared with the snapshot",
+                    Verification::Partial => "All new data, and a part of the older data",
+                    Verification::Off => "Nothing",
+                }))
+            }
             @if let Some(label) = &settings.label { (fact("Label", label)) }
             @if let Some(last_s) = policy.last_run_s { (fact("Last run", date(last_s))) }
             @if !policy.is_paused && policy.next_run_s > 0 { (fact("Next run", date(policy.next_run_s))) }

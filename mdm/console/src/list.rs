@@ -64,6 +64,12 @@ fn usual(noun: &str) -> Usual {
             &["state"],
             &[],
         ),
+        "backup" => usual(
+            &["id", "state", "created_s", "store", "set", "size_bytes", "container_name"],
+            "-created_s",
+            &["volume", "store", "state"],
+            &[],
+        ),
         "backup-store" => usual(
             &["name", "state", "size_bytes", "backups", "damaged", "free_bytes", "checked_s", "problem"],
             "name",
@@ -433,6 +439,10 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                                 @if !together.is_empty() { td.pick { input type="checkbox" name="selected" value=[id] aria-label={ "Select " (name) }; } }
                                 th scope="row" {
                                     @match id {
+                                        Some(id) if noun == "backup" => @match seen.may("backup", "restore") {
+                                            Some(verb) => a href={ (links::form_for(verb, id)) "&" (links::query(row.text("store").map(|store| ("from", store)))) } { (id) },
+                                            None => (id),
+                                        },
                                         Some(id) => a href=(links::show(if noun == "protection" { "volume" } else { noun }, id)) { (if name == "-" { id } else { &name }) },
                                         None => (value(seen.view, columns[0], field(row, columns[0]))),
                                     }

@@ -116,6 +116,7 @@ impl Page {
             (Self::Object { id, .. }, Some("volume")) => vec![Query::WhySlow(ObjectRef(id.clone()))],
             (_, Some("event")) => vec![events],
             (_, Some("protection")) => vec![Query::Protection],
+            (_, Some("backup")) => vec![Query::Backups],
             (_, Some("user")) => vec![Query::Users],
             (_, Some("audit")) => vec![Query::Audit(AuditFilter::default())],
             (_, Some("join-token")) => vec![Query::JoinTokens],

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Html, html};
 use mdm_api::advice::Advice;
+use mdm_api::catalogue::StoreCatalogue;
 use mdm_api::command::{QueryAnswer, SystemView};
 use mdm_api::event::Event;
 use mdm_api::ids::MdmId;
@@ -30,6 +31,7 @@ pub struct Answers {
     pub(crate) latency: Option<Explanation>,
     pub series: Option<Series>,
     pub(crate) protection: Vec<Protection>,
+    pub(crate) catalogues: Vec<StoreCatalogue>,
 }
 
 impl Answers {
@@ -43,6 +45,7 @@ impl Answers {
             QueryAnswer::Places(places) => self.places = places,
             QueryAnswer::WhySlow(found) => self.latency = Some(found),
             QueryAnswer::Protection(protection) => self.protection = protection,
+            QueryAnswer::Backups(catalogues) => self.catalogues = catalogues,
             _ => {}
         }
     }
@@ -69,6 +72,7 @@ impl Seen<'_> {
     pub(crate) fn rows(&self, noun: &str) -> Vec<Row> {
         match noun {
             "protection" => mdm_view::jobs::protection(self.view, &self.answers.protection),
+            "backup" => mdm_view::backups::of_stores(&self.answers.catalogues),
             "event" => rows::events(&self.answers.events),
             "user" | "audit" | "join-token" => self.answers.rows.clone().unwrap_or_default(),
             _ => rows::rows(self.view, noun),

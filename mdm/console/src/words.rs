@@ -5,11 +5,12 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 26] = [
+const NOUNS: [(&str, &str, &str); 27] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
     ("protection", "volume", "Protection"),
+    ("backup", "backup", "Backups"),
     ("backup-store", "backup store", "Backup stores"),
     ("share", "share", "Shares"),
     ("trash", "removed volume", "Trash"),
@@ -189,7 +190,7 @@ pub fn done(verb: &Verb) -> String {
         ("storage-pool", "estimate") => {
             "The estimate has started. The pool's details show it when it is complete.".to_owned()
         }
-        ("volume", "move" | "flatten" | "backup") => {
+        ("volume", "move" | "flatten" | "backup") | ("backup", "restore") => {
             "The job has started. It continues if you leave this page.".to_owned()
         }
         ("job", "cancel") => "The job was cancelled.".to_owned(),

@@ -49,9 +49,10 @@ pub mod file_systems {
 /// Moves, backups and restores.
 pub mod jobs {
     pub use crate::answers::backup_stores::views as backup_stores;
-    pub use crate::answers::jobs::find_view;
+    pub use crate::answers::jobs::{find_view, views};
     pub use crate::answers::protection::protection;
     pub use crate::observed::backup_stores::report as report_store;
+    pub use crate::observed::catalogues::{report as report_catalogue, views as catalogues};
     pub use crate::observed::runners::Runners;
     pub use crate::replicated::jobs::{JobAction, Runner, SnapshotUse};
 }

@@ -3,6 +3,7 @@
 //! Logging in and the question about the group are answered by any member, from its own state. Everything else is the
 //! leader's business, and only once it knows that its state is current; others name the leader.
 
+use mdm_api::catalogue::CataloguePage;
 use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef, Query, QueryAnswer};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::epoch::Nanos;
@@ -114,7 +115,11 @@ impl Node {
                 PeerRole::Sdc(_) => Ok(()),
                 _ => Err(not_yours("only a data client may send this request")),
             },
-            Request::Query(Query::FileSystems(_)) if matches!(connection.peer, PeerRole::Sdc(_)) => Ok(()),
+            Request::Query(Query::FileSystems(_) | Query::Catalogue(_))
+                if matches!(connection.peer, PeerRole::Sdc(_)) =>
+            {
+                Ok(())
+            }
             Request::Query(Query::Audit(_)) if self.present_scope(connection).is_some() => person(UserRole::Monitor),
             Request::JoinToken
             | Request::NewJoinToken(_)
@@ -287,13 +292,23 @@ impl Node {
             Request::Query(Query::BackupStore(store, check)) => {
                 match (peer, self.demand_one_client(clock.now, key, peer)) {
                     (PeerRole::Sdc(sdc), Ok(())) => {
-                        let is_lost =
-                            jobs::report_store(&self.state, &mut self.observed, sdc, (store, *check), clock.now);
-                        self.answer_ok(key, Response::Query(QueryAnswer::BackupStore(is_lost)), out);
+                        let page = check.catalogue.map(|head| CataloguePage::of(&store, head, &[], 0));
+                        let observed = &mut self.observed;
+                        let is_lost = jobs::report_store(&self.state, observed, sdc, (store, *check), clock.now);
+                        let wanted = page.and_then(|page| jobs::report_catalogue(observed, Some(sdc), page, clock.now));
+                        let answer = wanted.map_or(QueryAnswer::BackupStore(is_lost), QueryAnswer::CatalogueFrom);
+                        self.answer_ok(key, Response::Query(answer), out);
                     }
                     (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may check backup stores")), out),
                     (_, Err(error)) => self.answer(key, Err(error), out),
                 }
+            }
+            // The read refuses an account that is limited to a project.
+            Request::Query(Query::Catalogue(page)) if self.scope(key).is_none() => {
+                let client = if let PeerRole::Sdc(sdc) = peer { Some(sdc) } else { None };
+                let wanted = jobs::report_catalogue(&mut self.observed, client, page, clock.now);
+                let answer = wanted.map_or(Response::Noted, |first| Response::Query(QueryAnswer::CatalogueFrom(first)));
+                self.answer_ok(key, answer, out);
             }
             Request::Query(Query::FileSystems(report)) => {
                 let project = self.scope(key).map(str::to_owned);
@@ -481,6 +496,8 @@ impl Node {
                     Query::Shares(_) | Query::BackupStore(..) | Query::FileSystems(_) => {
                         unreachable!("it is answered without a read")
                     }
+                    Query::Catalogue(_) => Err(not_yours("this account may not report the backups of a store")),
+                    Query::Backups => Ok(QueryAnswer::Backups(jobs::catalogues(&self.observed))),
                     Query::Protection => {
                         Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
                     }

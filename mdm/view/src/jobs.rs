@@ -34,6 +34,7 @@ pub fn jobs(view: &SystemView) -> Vec<Row> {
             ("backup", json!(job.backup)),
             ("written_bytes", json!(Some(job.written_bytes).filter(|bytes| *bytes > 0))),
             ("notes", json!(job.notes)),
+            ("set", json!(job.set)),
         ])
     };
     view.jobs.iter().map(row).collect()
@@ -67,6 +68,7 @@ pub fn policies(view: &SystemView) -> Vec<Row> {
             ("keep_weekly", json!(weekly)),
             ("keep_monthly", json!(monthly)),
             ("verify", json!(settings.verifies)),
+            ("verification", json!(settings.store.as_ref().map(|_| settings.verification().word()))),
         ])
     };
     view.policies.iter().map(row).collect()

@@ -1,6 +1,7 @@
 //! Objects of the system as people see them: rows of named fields, of which tables, pages and JSON are made.
 
 pub mod backup_stores;
+pub mod backups;
 pub mod cells;
 pub mod coding;
 pub mod coding_estimate;

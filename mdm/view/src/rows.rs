@@ -553,6 +553,7 @@ fn snapshots(view: &SystemView) -> Vec<Row> {
         let gain = view.extra.snapshot_gains.get(&snapshot.id);
         row.0.push(("frees_bytes", json!(gain.map(|gain| gain.freed_bytes()))));
         row.0.push(("frees_entries", json!(gain.map(|gain| gain.freed_records()))));
+        row.0.push(("moment", json!(snapshot.origin.map(|origin| origin.taken.0))));
     }
     rows
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use crate::share::parse_mount_name;
 
@@ -132,6 +133,14 @@ pub fn file_systems(device: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+/// The command that syncs all those file systems, if there are any. It is a process of its own, because one that waits for a device
+/// cannot be ended.
+pub fn sync_command(device: &Path) -> io::Result<Option<Command>> {
+    let (paths, mut command) = (file_systems(device)?, Command::new("sync"));
+    command.arg("-f").args(&paths).stdin(Stdio::null()).stdout(Stdio::null());
+    Ok((!paths.is_empty()).then_some(command))
 }
 
 /// The numbers of a device, of its partitions, and of all devices that are made of them. `device` is its folder in sysfs.

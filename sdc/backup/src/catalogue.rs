@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use blake3::Hash;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mdm_api::backup_set::BackupSet;
 use mdm_api::calendar::Calendar;
+use mdm_api::catalogue::{ListedBackup, Verification};
+use mdm_api::job::BACKUP_UNSYNCED_LABEL;
+use mdm_api::limits::VOLUME_BYTES_MAX;
 use mdm_api::model::{CSI_CLAIM_LABEL, CSI_NAME_LABEL, DOCKER_NAME_LABEL};
-use mdm_api::policy::POLICY_BACKUP_LABEL;
-use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL, LOSSES_LABEL};
+use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL};
 use mdm_api::text::moment;
 use mdm_net::clock::random_id;
 use object_store::path::Path;
@@ -20,21 +23,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::evidence::Listing;
 use crate::failure::Cause;
+use crate::list::List;
 use crate::target::Target;
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
-use crate::{claim, names};
+use crate::{claim, expiry, names};
 
 /// See [`Backup::is_verified`].
 pub const VERIFIED_LABEL: &str = "backup.verified";
+/// A backup that is saved with this label is not read back.
+pub const UNVERIFIED_LABEL: &str = "backup.unverified";
+/// See [`Backup::read_through`].
+const READ_THROUGH_LABEL: &str = "backup.read-through";
+/// See [`Backup::data_bytes`].
+const DATA_BYTES_LABEL: &str = "backup.data-bytes";
 /// See [`spare`].
-const SPARED_LABEL: &str = "backup.spared";
+pub(crate) const SPARED_LABEL: &str = "backup.spared";
 pub(crate) const FOLDER: &str = "backups";
 /// A file for each removal after which there was no whole cleaning.
 pub(crate) const REMOVED: &str = "removed";
 /// No entry is larger.
-const ENTRY_BYTES_MAX: u64 = 64 << 10;
+pub(crate) const ENTRY_BYTES_MAX: u64 = 64 << 10;
 /// Entries that are read at once.
-const AT_ONCE: usize = 32;
+pub(crate) const AT_ONCE: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
@@ -107,6 +117,62 @@ impl Backup {
     /// True if it was read back, and compared with its snapshot.
     pub fn is_verified(&self) -> bool {
         self.labels.contains_key(VERIFIED_LABEL)
+    }
+
+    /// Set if it was read back: the name of objects at which the next backup goes on with that.
+    pub(crate) fn read_through(&self) -> Option<u64> {
+        self.labels.get(READ_THROUGH_LABEL)?.parse().ok()
+    }
+
+    pub(crate) fn set_read_through(&mut self, name: u64) {
+        self.labels.insert(READ_THROUGH_LABEL.to_owned(), name.to_string());
+    }
+
+    /// What a restore writes. Releases before 0.6.0 did not record it.
+    pub(crate) fn data_bytes(&self) -> Option<u64> {
+        self.labels.get(DATA_BYTES_LABEL)?.parse().ok()
+    }
+
+    pub(crate) fn set_data_bytes(&mut self, bytes: u64) {
+        self.labels.insert(DATA_BYTES_LABEL.to_owned(), bytes.to_string());
+    }
+
+    /// What a restore writes. If that was not recorded, its lists are read.
+    pub async fn count_data_bytes(&self, target: &Target) -> anyhow::Result<u64> {
+        if let Some(bytes) = self.data_bytes() {
+            return Ok(bytes);
+        }
+        let mut bytes = 0;
+        for list in self.lists(target).await? {
+            bytes += List::read(target, &list).await?.data_bytes();
+        }
+        Ok(bytes)
+    }
+
+    /// `None` if its volume was backed up alone.
+    pub fn set(&self) -> Option<BackupSet> {
+        BackupSet::of(&self.labels)
+    }
+
+    /// As lists show it, if it is not damaged.
+    pub fn listed(&self) -> ListedBackup {
+        let partial = self.read_through().map_or(Verification::Off, |_| Verification::Partial);
+        ListedBackup {
+            id: self.id(),
+            system: self.system.clone(),
+            identity: self.identity().map(str::to_owned),
+            claim: self.claim().map(str::to_owned),
+            container_name: self.container_name().map(str::to_owned),
+            taken_s: self.taken_s,
+            size_bytes: self.size_bytes,
+            volume_bytes: self.volume_bytes,
+            data_bytes: self.data_bytes(),
+            written_bytes: self.written_bytes,
+            set: self.set().map(|set| (set.id, set.volumes.len() as u32)),
+            verification: if self.is_verified() { Verification::Full } else { partial },
+            is_unsynced: self.labels.contains_key(BACKUP_UNSYNCED_LABEL),
+            is_damaged: false,
+        }
     }
 
     /// The place of its snapshot among all things of its system.
@@ -187,7 +253,7 @@ pub(crate) async fn read_all(target: &Target, mut files: BTreeMap<String, u64>) 
             Some(Err(_)) | None => {}
         }
     }
-    catalogue.backups = in_order(catalogue.backups);
+    catalogue.backups = in_order(catalogue.backups, |backup| (&backup.system, backup.number(), backup.taken_s));
     Ok(catalogue)
 }
 
@@ -203,16 +269,16 @@ pub async fn list(target: &Target, volume: Option<&str>) -> anyhow::Result<Vec<B
 }
 
 /// The oldest first. Among those of several systems there are only their clocks to go by: what came before another one of its system
-/// is no newer than that.
-fn in_order(mut backups: Vec<Backup>) -> Vec<Backup> {
-    backups.sort_by(|one, other| (&one.system, one.number()).cmp(&(&other.system, other.number())));
-    let mut moments: Vec<u64> = backups.iter().map(|backup| backup.taken_s).collect();
+/// is no newer than that. `key` gives the system, the number and the time of a backup.
+pub(crate) fn in_order<T>(mut backups: Vec<T>, key: impl Fn(&T) -> (&String, u64, u64)) -> Vec<T> {
+    backups.sort_by(|one, other| key(one).cmp(&key(other)));
+    let mut moments: Vec<u64> = backups.iter().map(|backup| key(backup).2).collect();
     for at in (1..backups.len()).rev() {
-        if backups[at - 1].system == backups[at].system {
+        if key(&backups[at - 1]).0 == key(&backups[at]).0 {
             moments[at - 1] = moments[at - 1].min(moments[at]);
         }
     }
-    let mut dated: Vec<(u64, Backup)> = moments.into_iter().zip(backups).collect();
+    let mut dated: Vec<(u64, T)> = moments.into_iter().zip(backups).collect();
     dated.sort_by_key(|(moment, _)| *moment);
     dated.into_iter().map(|(_, backup)| backup).collect()
 }
@@ -244,6 +310,15 @@ pub async fn find(target: &Target, id: &str, system: Option<&str>) -> anyhow::Re
         );
     }
     found
+}
+
+/// The backups of this one's set, itself included, and the other backups of their volumes.
+pub async fn with_set(target: &Target, backup: &Backup) -> anyhow::Result<Vec<Backup>> {
+    let mut all = vec![backup.clone()];
+    for volume in backup.set().into_iter().flat_map(|set| set.volumes) {
+        all.extend(list(target, Some(&volume)).await?.into_iter().filter(|other| other != backup));
+    }
+    Ok(in_order(all, |backup| (&backup.system, backup.number(), backup.taken_s)))
 }
 
 /// The part of an id that tells its time.
@@ -313,7 +388,7 @@ pub(crate) async fn note_removal(target: &Target) -> anyhow::Result<()> {
 }
 
 /// Removes the oldest backups of a volume, but for so many. The one that was just made stays, and what came after it. So do those of
-/// another system's volume of that name. Each policy counts its own backups, and commands count theirs.
+/// another system's volume of that name. Each policy counts its own backups, and commands count theirs. A set goes as a whole.
 pub async fn retire(target: &Target, made: &Backup, keep: usize) -> anyhow::Result<Retired> {
     retire_by_date(target, made, keep, &Calendar::default()).await
 }
@@ -325,27 +400,17 @@ pub async fn retire_by_date(
     keep: usize,
     calendar: &Calendar,
 ) -> anyhow::Result<Retired> {
-    let mut series = list(target, Some(&made.volume)).await?;
-    let agree = |one: &Backup, other: &Backup, label| one.labels.get(label) == other.labels.get(label);
-    series.retain(|own| {
-        own.system == made.system && own.is_of_same_volume(made) && agree(own, made, POLICY_BACKUP_LABEL)
-    });
-    series.reverse();
-    let is_kept = calendar.kept(&Vec::from_iter(series.iter().map(|backup| backup.taken_s)));
-    let older = series.iter().position(|backup| backup == made).map_or(series.len(), |at| at + 1);
-    let precedes_loss =
-        |at: usize| series[at].labels.contains_key(SPARED_LABEL) || !agree(&series[at], &series[at - 1], LOSSES_LABEL);
-    let has_expired = |at: &usize| !is_kept[*at] && !precedes_loss(*at);
-    let backups = Vec::from_iter((older.max(keep)..series.len()).rev().filter(has_expired).map(|at| &series[at]));
-    let mut retired = Retired::default();
-    if backups.is_empty() {
+    let (sets, mut retired) = (expiry::expired_sets(target, made, keep, calendar).await?, Retired::default());
+    if sets.is_empty() {
         return Ok(retired);
     }
     let removal = Removal::begin(target).await?;
-    for old in &backups {
-        if removal.is_read(old) {
-            retired.read += 1;
-        } else {
+    for set in sets {
+        if set.iter().any(|old| removal.is_read(old)) {
+            retired.read += set.len();
+            continue;
+        }
+        for old in &set {
             removal.remove(target, &old.id()).await?;
             retired.removed += 1;
         }
@@ -408,8 +473,13 @@ pub(crate) async fn removals(target: &Target) -> anyhow::Result<Vec<String>> {
 }
 
 /// What stands there, if something does: a backup, or why it cannot be read. Either bad news takes two answers.
-async fn read(target: &Target, place: &str) -> anyhow::Result<Option<anyhow::Result<Backup>>> {
-    let once = async || anyhow::Ok(target.fetch(place).await?.map(|stored| target.decode_json(&stored)));
+pub(crate) async fn read(target: &Target, place: &str) -> anyhow::Result<Option<anyhow::Result<Backup>>> {
+    let decode = |stored: &[u8]| {
+        let backup: Backup = target.decode_json(stored)?;
+        ensure!(backup.size_bytes.max(backup.volume_bytes) <= VOLUME_BYTES_MAX, "no volume has such a size");
+        Ok(backup)
+    };
+    let once = async || anyhow::Ok(target.fetch(place).await?.map(|stored| decode(&stored)));
     let found = match once().await? {
         Some(Ok(backup)) => Some(Ok(backup)),
         first => once().await?.or(first),

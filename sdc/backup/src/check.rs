@@ -16,7 +16,7 @@ use crate::clean::{count, is_due, sweep_and_count};
 use crate::damage;
 use crate::failure::Cause;
 use crate::progress::Progress;
-use crate::summary::{self, Summary, fingerprint};
+use crate::summary::{self, Summary, damage_fingerprint, fingerprint};
 use crate::target::Target;
 
 const HOUR_S: u64 = 3600;
@@ -76,13 +76,16 @@ impl Checker {
     async fn current_summary(&mut self, target: &Target) -> anyhow::Result<Option<Summary>> {
         let known = Summary::read(target).await?.into_iter().chain(self.unwritten.clone());
         let known = known.max_by_key(|own| own.contents.counted_s);
-        let mut places = Vec::new();
-        for folder in [catalogue::FOLDER, damage::FOLDER, REMOVED] {
+        let mut places = damage::places(target).await?;
+        // Volumes count as backed up by what is known of damage, so news of it never waits.
+        let has_news = known.as_ref().map_or("", |own| &own.damage_fingerprint) != damage_fingerprint(&places);
+        for folder in [catalogue::FOLDER, REMOVED] {
             places.extend(target.list(folder).await?.into_iter().map(|(name, _)| format!("{folder}/{name}")));
         }
         let (is_due, is_busy) = (is_due(target).await?, claim::is_busy(target).await?);
         let state = State { fingerprint: fingerprint(&places), is_due, is_busy, now_s: wall_s() };
-        let step = if std::mem::take(&mut self.is_thorough) { Step::Count } else { state.step(known.as_ref()) };
+        let step =
+            if std::mem::take(&mut self.is_thorough) || has_news { Step::Count } else { state.step(known.as_ref()) };
         self.is_behind = step == Step::Wait;
         if step != Step::Count {
             return Ok(known);

@@ -20,7 +20,7 @@ use crate::failure::Cause;
 use crate::needs::{Needs, content};
 use crate::progress::Progress;
 use crate::staged::remove_staged;
-use crate::summary::{Summary, WITNESSES_MAX, fingerprint};
+use crate::summary::{Summary, WITNESSES_MAX, damage_fingerprint, fingerprint};
 use crate::target::Target;
 
 /// Objects that are removed at once, and before the claim is looked at again.
@@ -152,6 +152,7 @@ async fn complete(
     summary.witnesses = backups.iter().rev().take(WITNESSES_MAX).map(|backup| catalogue::place(&backup.id())).collect();
     let removals = catalogue::removals(target).await?;
     summary.fingerprint = fingerprint(needs.listing.0.keys().chain(damage.places()).chain(&removals));
+    summary.damage_fingerprint = damage_fingerprint(&Vec::from_iter(damage.places().cloned()));
     Ok(summary)
 }
 

@@ -14,8 +14,8 @@ use blake3::Hash;
 use mdm_net::clock::random;
 use mdm_net::small_file;
 
-/// Longest content of an object: a block, or the list of a very large volume's lists.
-const CONTENT_BYTES_MAX: usize = 1 << 30;
+/// No content is longer. That of the largest volume's list of lists has half of this.
+pub(crate) const CONTENT_BYTES_MAX: usize = 16 << 20;
 /// A shorter key is one that somebody has typed, and can be guessed.
 const KEY_BYTES_MIN: usize = 32;
 /// What the keys of names and of contents are derived for.

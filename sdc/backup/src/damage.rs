@@ -23,8 +23,7 @@ pub(crate) struct Damage {
 impl Damage {
     pub(crate) async fn read(target: &Target) -> anyhow::Result<Self> {
         let mut damage = Self::default();
-        for (name, _) in target.list(FOLDER).await? {
-            let place = format!("{FOLDER}/{name}");
+        for place in places(target).await? {
             // The file may be gone: the backup that repairs its objects removes it.
             if let Some(text) = target.fetch(&place).await? {
                 let names = parse_names(&text);
@@ -75,6 +74,11 @@ impl Damage {
         }
         Ok(())
     }
+}
+
+/// The files in which damage is recorded.
+pub(crate) async fn places(target: &Target) -> anyhow::Result<Vec<String>> {
+    Ok(target.list(FOLDER).await?.into_iter().map(|(name, _)| format!("{FOLDER}/{name}")).collect())
 }
 
 /// Notes objects that are damaged or missing.

@@ -13,7 +13,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`target`] | the place, and what stands where in it; `s3`, `bucket`, `lifecycle` and `failure` know buckets |
-//! | [`private`] | who can read a store that is a directory |
+//! | [`private`], [`directory`] | who can read a store that is a directory, and its files |
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are; `names` finds the one that a name means |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
@@ -21,10 +21,11 @@
 //! | [`list`], [`plan`] | the blocks and patches of a backup, and when a change becomes a patch |
 //! | [`copier`], [`objects`] | what a backup writes, and what it shares after a check |
 //! | [`checkpoint`] | where an interrupted backup continues |
-//! | [`retention`] | the removal of old backups after a new one |
+//! | [`read_back`] | what a new backup reads before it counts |
+//! | [`retention`], [`expiry`] | the removal of old backups after a new one, and which these are |
 //! | [`needs`], [`used`], [`staged`] | what a cleaning leaves, and what it takes away beside objects |
 //! | [`evidence`] | which answers of a store a deletion may rest on |
-//! | [`check`], [`summary`] | the state of a store |
+//! | [`check`], [`summary`], [`inventory`] | the state of a store, and its backups as the managers learn of them |
 //! | [`claim`], [`owner`], [`clock`] | why they do not get in each other's way |
 //! | [`damage`] | how damaged objects become whole again |
 //! | [`pace`] | how many requests there are at once |
@@ -44,8 +45,11 @@ pub mod clock;
 pub mod codec;
 mod copier;
 mod damage;
+mod directory;
 mod evidence;
+mod expiry;
 mod failure;
+pub mod inventory;
 mod lifecycle;
 mod list;
 mod names;
@@ -56,6 +60,7 @@ mod pace;
 mod plan;
 mod private;
 pub mod progress;
+mod read_back;
 pub mod reader;
 pub mod restore;
 pub mod retention;

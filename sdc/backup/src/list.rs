@@ -3,6 +3,7 @@
 use anyhow::Context;
 use blake3::{Hash, OUT_LEN};
 
+use crate::BLOCK_BYTES;
 use crate::target::{Target, ZEROS, parse_names};
 
 /// What a patch replaces.
@@ -95,6 +96,11 @@ impl List {
 
     pub(crate) fn patches_of(&self, segment: usize) -> impl Iterator<Item = &Patch> {
         self.patches.iter().filter(move |patch| usize::from(patch.segment) == segment)
+    }
+
+    /// What a restore of it writes.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.blocks.iter().filter(|name| **name != ZEROS).count() as u64 * BLOCK_BYTES
     }
 
     /// The objects that it needs. Some may repeat.

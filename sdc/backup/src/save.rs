@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::ensure;
 use blake3::Hash;
 
-use crate::catalogue::{self, Backup};
+use crate::catalogue::{self, Backup, UNVERIFIED_LABEL};
 use crate::checkpoint::Checkpoint;
 use crate::claim::{Claim, Work};
 use crate::copier::{Copier, Interval};
@@ -16,8 +16,9 @@ pub use crate::list::PAGE_BYTES;
 use crate::objects::Objects;
 pub use crate::plan::Changes;
 use crate::progress::Progress;
+use crate::read_back::Turn;
 use crate::target::{Target, parse_names};
-use crate::verify::{Verdict, compare};
+use crate::verify::{Verdict, check};
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 
 /// What is known of a block before it is read.
@@ -69,7 +70,8 @@ pub trait Source: Send + Sync + 'static {
 }
 
 /// Makes a backup. `former`: the one that the source compares with. Broken off, it goes on where it was when it is begun again
-/// for the same snapshot. One that is to be [verified](Backup::is_verified) enters the catalogue only after that.
+/// for the same snapshot. It enters the catalogue only after it was read back: in part, or in full if it is to be
+/// [verified](Backup::is_verified), or not at all if it has [`UNVERIFIED_LABEL`].
 pub async fn save(
     target: &Target,
     source: Arc<dyn Source>,
@@ -121,11 +123,12 @@ async fn write_checked(
     progress: &Arc<Progress>,
     claim: &Claim,
 ) -> anyhow::Result<()> {
-    backup.lists = write(target, source, backup, former, progress, claim).await?.to_string();
-    if !backup.is_verified() {
+    let built_on = write(target, source, backup, former, progress, claim).await?;
+    if backup.labels.contains_key(UNVERIFIED_LABEL) {
         return Ok(());
     }
-    let (former, differing, found) = match compare(target, backup, source, progress).await? {
+    backup.set_read_through(Turn::of(backup, built_on).end());
+    let (former, differing, found) = match check(target, backup, built_on, source, progress).await? {
         Verdict::Equal => return Ok(()),
         Verdict::Damaged => (former, None, "the store had damaged objects"),
         Verdict::Different => (None, former, "the previous backup differed from its snapshot"),
@@ -136,45 +139,50 @@ async fn write_checked(
         progress.note(format!("{} stays until you remove it: it may have data that was lost", differing.id()));
     }
     note(target, backup, &[], claim).await?;
-    backup.lists = write(target, source, backup, former, progress, claim).await?.to_string();
-    let verdict = compare(target, backup, source, progress).await?;
+    write(target, source, backup, former, progress, claim).await?;
+    let verdict = check(target, backup, None, source, progress).await?;
     note(target, backup, &[], claim).await?;
     ensure!(verdict == Verdict::Equal, "the backup read back wrong twice: check the disks of {}", target.url());
     Ok(())
 }
 
-/// Writes all that is not there, and the lists; the name of the list of lists.
-async fn write(
+/// Writes all that is not there, and sets the backup's lists. Returns the former backup, unless objects of it were written again.
+async fn write<'a>(
     target: &Target,
     source: &Arc<dyn Source>,
-    backup: &Backup,
-    former: Option<&Backup>,
+    backup: &mut Backup,
+    previous: Option<&'a Backup>,
     progress: &Arc<Progress>,
     claim: &Claim,
-) -> anyhow::Result<Hash> {
-    let ends = ends(former, backup);
-    let former = Former::find(target, former).await?;
+) -> anyhow::Result<Option<&'a Backup>> {
+    let ends = ends(previous, backup);
+    let former = Former::find(target, previous).await?;
     let begun = begun(target, backup).await?;
     let objects = Arc::new(Objects::survey(target, &[&begun[..], &former.lists].concat(), progress).await?);
     let checkpoint = Checkpoint::read(target, &attempt_name(backup)).await?;
     let mut copier = Copier::new(&objects, source, progress, checkpoint);
     let mut noted = Interval::start(progress);
-    let mut lists = Vec::new();
+    let (mut lists, mut data_bytes, mut is_former_whole) = (Vec::new(), 0, true);
     for (number, first) in (0..backup.blocks()).step_by(BLOCKS_PER_LIST).enumerate() {
         let count = BLOCKS_PER_LIST.min(backup.blocks() - first);
-        if let Some((name, list)) = read_list(target, begun.get(number)).await?
+        let (name, list) = if let Some((name, list)) = read_list(target, begun.get(number)).await?
             && objects.lacking(&list).await?.is_empty()
         {
-            lists.push(name);
+            (name, list)
         } else if let Some((name, list)) = read_list(target, former.lists.get(number)).await? {
             let list = list.with_length(count.min(former.blocks - first)).with_length(count);
-            lists.push(objects.keep_list(&copier.update(first, list, &ends).await?, Some(name)).await?);
+            let list = copier.update(first, list, &ends).await?;
+            (objects.keep_list(&list, Some(name)).await?, list)
         } else {
             if first < former.blocks {
                 objects.doubt();
+                is_former_whole = false;
             }
-            lists.push(objects.keep_list(&copier.copy_all(first, count).await?, None).await?);
-        }
+            let list = copier.copy_all(first, count).await?;
+            (objects.keep_list(&list, None).await?, list)
+        };
+        lists.push(name);
+        data_bytes += list.data_bytes();
         if number >= begun.len() && noted.is_over(progress) {
             noted = Interval::start(progress);
             note(target, backup, &lists, claim).await?;
@@ -197,7 +205,9 @@ async fn write(
     if let Err(error) = objects.damage.settle(target, |_| true).await {
         progress.note(format!("repaired objects are still recorded as damaged: {error:#}"));
     }
-    Ok(whole)
+    backup.lists = whole.to_string();
+    backup.set_data_bytes(data_bytes);
+    Ok(previous.filter(|_| is_former_whole && copier.lacked == 0))
 }
 
 /// `None` if there is no such list, or it is damaged.

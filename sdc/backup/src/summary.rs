@@ -1,6 +1,6 @@
 //! What the last count of a store has found. It is kept in the store, so that one host counts for all.
 
-use mdm_api::backup_store::{DAMAGED_NAMED_MAX, StoreContents};
+use mdm_api::backup_store::StoreContents;
 use serde::{Deserialize, Serialize};
 
 use crate::target::Target;
@@ -18,6 +18,8 @@ pub(crate) struct Summary {
     pub(crate) objects: u64,
     /// The [`fingerprint`] of what was counted.
     pub(crate) fingerprint: String,
+    /// The [`damage_fingerprint`] of what was counted.
+    pub(crate) damage_fingerprint: String,
     /// A cleanup has done what it can.
     pub(crate) is_cleaned: bool,
     /// The entries of the newest backups. The next cleanup expects them in its listing.
@@ -37,9 +39,7 @@ impl Summary {
     }
 
     pub(crate) async fn write(&self, target: &Target) -> anyhow::Result<()> {
-        let mut short = self.clone();
-        short.contents.damaged.truncate(DAMAGED_NAMED_MAX);
-        target.store(PLACE, target.encode_json(&short)?).await
+        target.store(PLACE, target.encode_json(self)?).await
     }
 }
 
@@ -48,4 +48,9 @@ pub(crate) fn fingerprint<'a>(places: impl IntoIterator<Item = &'a String>) -> S
     let mut places = Vec::from_iter(places.into_iter().map(String::as_str));
     places.sort_unstable();
     blake3::hash(places.join("\n").as_bytes()).to_string()
+}
+
+/// The same of the files in which damage is recorded. Empty if there are none.
+pub(crate) fn damage_fingerprint(places: &[String]) -> String {
+    if places.is_empty() { String::new() } else { fingerprint(places) }
 }

@@ -33,12 +33,13 @@ use serde::{Deserialize, Serialize};
 use crate::bucket::BucketRules;
 use crate::catalogue::{self, Catalogue};
 use crate::clock::{Clock, HostClock};
-use crate::codec::Codec;
+use crate::codec::{CONTENT_BYTES_MAX, Codec};
 use crate::evidence::Witnesses;
 use crate::failure::{Cause, StoreError, is_missing_file};
 use crate::list::List;
 use crate::pace::Pace;
 use crate::s3;
+use crate::{damage, directory};
 
 /// The layout above. Format 1 has no patches.
 const FORMAT: u32 = 2;
@@ -61,6 +62,16 @@ fn is_record(name: &str) -> bool {
 
 fn is_tombstone(name: &str, bytes: u64) -> bool {
     bytes == TOMBSTONE.len() as u64 && is_record(name)
+}
+
+/// No file of this name is larger.
+fn bytes_max(name: &str) -> u64 {
+    match name.split('/').next() {
+        Some(FORMAT_FILE | catalogue::FOLDER | "claims") => catalogue::ENTRY_BYTES_MAX,
+        // One name for each block of 32 TiB.
+        Some(damage::FOLDER) => 1 << 30,
+        _ => CONTENT_BYTES_MAX as u64,
+    }
 }
 
 /// True for a file among the records that some other program has left, such as `.DS_Store`.
@@ -247,9 +258,15 @@ impl Target {
         anyhow::Error::new(StoreError::new(error)).context(format!("cannot {what} {}/{name}", self.url))
     }
 
-    /// What stands there, if something does.
+    /// What stands there, if something does. What cannot be a file of a store reads as empty, and so counts as damaged.
     pub async fn fetch(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        if let Some(root) = self.directory()
+            && directory::is_special(root.join(name)).await?
+        {
+            return Ok(Some(Bytes::new()));
+        }
         let got = match self.store.get(&self.path(name)).await {
+            Ok(got) if got.meta.size > bytes_max(name) => Ok(Bytes::new()),
             Ok(got) => got.bytes().await,
             Err(error) => Err(error),
         };
@@ -431,7 +448,9 @@ impl Target {
     /// Writes an object, as the codec has made it.
     pub async fn store_object(&self, name: &Hash, stored: Vec<u8>) -> anyhow::Result<()> {
         let (place, stored) = (Self::object(name), Bytes::from(stored));
-        self.pace.request(self.clock(), || self.store(&place, stored.clone())).await
+        self.pace.request(self.clock(), || self.store(&place, stored.clone())).await?;
+        let Some(root) = self.directory() else { return Ok(()) };
+        directory::drop_cache(root.join(&place)).await.with_context(|| format!("cannot open {}/{place}", self.url))
     }
 
     /// The first `length` names of a list. Earlier releases took lists of volumes that had another size then: what these lack is zeros.

@@ -10,7 +10,7 @@ pub(crate) struct Used {
     seen: Vec<bool>,
 }
 
-fn short(name: &Hash) -> u64 {
+pub(crate) fn short(name: &Hash) -> u64 {
     u64::from_le_bytes(*name.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 

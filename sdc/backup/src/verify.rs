@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, bail};
 use blake3::Hash;
@@ -13,6 +13,7 @@ use crate::claim::reading;
 use crate::damage::{note, readable};
 use crate::list::List;
 use crate::progress::Progress;
+use crate::read_back;
 use crate::restore::{Sink, copy};
 use crate::save::Source;
 use crate::target::Target;
@@ -46,19 +47,29 @@ async fn find(target: &Target, backup: &Backup, progress: &Progress) -> anyhow::
         match readable(target, List::read(target, list).await).await? {
             None => drop(damaged.insert(*list)),
             Some(list) => {
-                let names: HashSet<Hash> = list.with_length(count).objects().collect();
-                let read = names.into_iter().map(|name| async move { (name, target.content(&name).await) });
-                let mut read = stream::iter(read).buffer_unordered(AT_ONCE);
-                while let Some((name, content)) = read.next().await {
-                    match readable(target, content).await? {
-                        None => drop(damaged.insert(name)),
-                        Some(content) => Progress::add(&progress.moved_bytes, content.len()),
-                    }
-                }
+                let names = list.with_length(count).objects().collect();
+                damaged.extend(unreadable(target, names, &progress.moved_bytes).await?);
             }
         }
         let end = ((first + count) as u64 * BLOCK_BYTES).min(backup.size_bytes);
         progress.done_bytes.store(end, Ordering::Relaxed);
+    }
+    Ok(damaged)
+}
+
+/// Reads the objects, and returns those that are damaged or missing. `read_bytes` counts the others.
+pub(crate) async fn unreadable(
+    target: &Target,
+    names: HashSet<Hash>,
+    read_bytes: &AtomicU64,
+) -> anyhow::Result<Vec<Hash>> {
+    let read = names.into_iter().map(|name| async move { (name, target.content(&name).await) });
+    let (mut read, mut damaged) = (stream::iter(read).buffer_unordered(AT_ONCE), Vec::new());
+    while let Some((name, content)) = read.next().await {
+        match readable(target, content).await? {
+            None => damaged.push(name),
+            Some(content) => Progress::add(read_bytes, content.len()),
+        }
     }
     Ok(damaged)
 }
@@ -73,8 +84,27 @@ pub(crate) enum Verdict {
     Different,
 }
 
+/// Reads a new backup back, as far as it asks for that. Damage seldom comes alone, so all objects are read once some is found.
+pub(crate) async fn check(
+    target: &Target,
+    backup: &Backup,
+    former: Option<&Backup>,
+    source: &Arc<dyn Source>,
+    progress: &Arc<Progress>,
+) -> anyhow::Result<Verdict> {
+    if backup.is_verified() {
+        return compare(target, backup, source, progress).await;
+    }
+    if read_back::is_readable(target, backup, former, progress).await? {
+        return Ok(Verdict::Equal);
+    }
+    let damaged = find(target, backup, progress).await?;
+    let verdict = if damaged.is_empty() { Verdict::Equal } else { Verdict::Damaged };
+    note(target, damaged).await.map(|()| verdict)
+}
+
 /// Restores a backup, and compares it with its source instead of writing it.
-pub(crate) async fn compare(
+async fn compare(
     target: &Target,
     backup: &Backup,
     source: &Arc<dyn Source>,

@@ -1,4 +1,4 @@
-//! Which tasks of jobs a data client starts and stops. The daemon and the simulator share these decisions.
+//! Which tasks of jobs and which syncs a data client starts and stops. The daemon and the simulator share these decisions.
 //!
 //! Always true: a job has at most one running task here. Its tasks start at most once each and in the order of their ids, although a
 //! deposed leader may still name an earlier one. A task that is stopped still sends its last event.
@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::epoch::Revision;
 use mdm_api::ids::JobId;
-use mdm_api::task::{Task, TaskId, Work};
+use mdm_api::task::{SyncRequest, Task, TaskId, Work};
 
 /// The time between two reports of a client without tasks.
 pub const IDLE_REPORT_MS: u64 = 5000;
 /// The same while it has tasks, or mappings of jobs.
 pub const BUSY_REPORT_MS: u64 = 200;
+/// See [`Syncs::expecting`].
+const EXPECTING_REPORTS: u32 = 10;
 /// Jobs whose last task is remembered. A leader is deposed long before so many have run.
 const REMEMBERED_MAX: usize = 1024;
 
@@ -78,6 +80,41 @@ impl Runner {
     }
 }
 
+/// The syncs of file systems that the leader has asked for.
+#[derive(Debug, Default)]
+pub struct Syncs {
+    /// By their numbers, each with its result once it has ended.
+    asked: BTreeMap<u64, Option<bool>>,
+    /// For so many more reports, it expects the requests for a policy's next volumes.
+    expecting: u32,
+}
+
+impl Syncs {
+    /// Takes the leader's answer to a report. Returns the syncs to start.
+    pub fn assign(&mut self, mut requests: Vec<SyncRequest>) -> Vec<SyncRequest> {
+        self.expecting = if requests.is_empty() { self.expecting.saturating_sub(1) } else { EXPECTING_REPORTS };
+        let before = std::mem::take(&mut self.asked);
+        self.asked = requests.iter().map(|own| (own.number, before.get(&own.number).copied().flatten())).collect();
+        requests.retain(|request| !before.contains_key(&request.number));
+        requests
+    }
+
+    /// A sync has ended.
+    pub fn ended(&mut self, number: u64, has_succeeded: bool) {
+        self.asked.entry(number).and_modify(|result| *result = Some(has_succeeded));
+    }
+
+    /// For the next report.
+    pub fn results(&self) -> Vec<(u64, bool)> {
+        self.asked.iter().filter_map(|(number, result)| Some((*number, (*result)?))).collect()
+    }
+
+    /// True if it should report often.
+    pub fn is_busy(&self) -> bool {
+        self.expecting > 0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,6 +138,15 @@ mod tests {
         assert_eq!(runner.assign(task(1)), [RunnerAction::Stop(id(0))]);
         assert_eq!(runner.assign(task(1)), []);
         assert_eq!(runner.ended(id(0)), start(1));
+    }
+
+    #[test]
+    fn a_sync_runs_once_and_its_result_is_reported_until_the_leader_has_it() {
+        let (mut syncs, request) = (Syncs::default(), SyncRequest { number: 7, volume: mdm_api::ids::VolumeId(1) });
+        assert_eq!(syncs.assign(vec![request]), [request]);
+        syncs.ended(7, true);
+        assert_eq!((syncs.assign(vec![request]), syncs.results()), (vec![], vec![(7, true)]));
+        assert_eq!((syncs.assign(Vec::new()), syncs.results()), (vec![], vec![]));
     }
 
     #[test]

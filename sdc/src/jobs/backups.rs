@@ -5,15 +5,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use backup::catalogue::{self, Backup, VERIFIED_LABEL};
+use backup::catalogue::{self, Backup, UNVERIFIED_LABEL, VERIFIED_LABEL};
 use backup::restore::Sink;
 use backup::save::{Changes, Source, State};
 use backup::target::Target;
 use backup::{BLOCK_BYTES, retention};
 use bytes::Bytes;
+use mdm_api::backup_set::SET_VOLUMES_LABEL;
 use mdm_api::ids::VolumeId;
-use mdm_api::job::is_url;
+use mdm_api::job::{BACKUP_UNSYNCED_LABEL, is_url};
+use mdm_api::limits::HANDSHAKE_BYTES_MAX;
 use mdm_api::model::KEY_LABEL;
+use mdm_api::msgpack;
 use mdm_api::task::{BackupTask, NOTES_MAX, TaskEvent, TaskVolume};
 use sdc_client::runtime::Cluster;
 use sdc_volume::mapping::OpenFailure;
@@ -26,6 +29,8 @@ use super::survey::Survey;
 use super::task::{Stopped, Task, clip};
 
 const VOLUME_BLOCK_BYTES: u64 = sds_api::block::BLOCK_BYTES as u64;
+/// The labels of a backup must fit in a message.
+const LABELS_BYTES_MAX: usize = HANDSHAKE_BYTES_MAX - 1024;
 /// How long a stopped task may take to give back its claim in the store.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
@@ -50,6 +55,11 @@ pub(super) fn lost_store(target: &Target) -> String {
 async fn save(task: &Arc<Task>, order: BackupTask) -> anyhow::Result<TaskEvent> {
     let BackupTask { store, snapshot, name, mut labels, earlier, unfinished, keep, is_used_store, extra } = order;
     labels.extend(extra.verifies.then(|| (VERIFIED_LABEL.to_owned(), "yes".to_owned())));
+    labels.extend(extra.skips_verification.then(|| (UNVERIFIED_LABEL.to_owned(), "yes".to_owned())));
+    if labels.contains_key(BACKUP_UNSYNCED_LABEL) {
+        task.progress
+            .note("a host could not sync its file systems, so its last writes to files may be missing".to_owned());
+    }
     let (keep, calendar) = extra.retention.map_or((keep, Default::default()), |(keep, own)| (Some(keep), own));
     let (target, is_begun) = task.unless_stopped(open_store(task, &store)).await?;
     ensure!(is_begun || !is_used_store, lost_store(&target));
@@ -123,6 +133,14 @@ async fn save(task: &Arc<Task>, order: BackupTask) -> anyhow::Result<TaskEvent> 
     }
     let notes = task.progress.notes().into_iter().take(NOTES_MAX).map(clip).collect();
     Ok(TaskEvent::BackedUp { backup: saved.id(), written_bytes: saved.written_bytes, notes })
+}
+
+pub(super) async fn read_labels(task: &Task, store: &str, id: &str) -> anyhow::Result<TaskEvent> {
+    let (target, _) = open_store(task, store).await?;
+    let mut labels = catalogue::find(&target, id, None).await?.labels;
+    labels.remove(SET_VOLUMES_LABEL);
+    ensure!(msgpack::to_vec(&labels).len() <= LABELS_BYTES_MAX, "backup {id} has more labels than a volume can have");
+    Ok(TaskEvent::Labels(labels))
 }
 
 pub(super) async fn restore(

@@ -1,4 +1,4 @@
-//! Checks the backup stores in this host's configuration, and reports their state to the leader.
+//! Checks the backup stores in this host's configuration, and reports their state and their backups to the leader.
 //!
 //! Each store has its own thread, so one that hangs delays no other.
 
@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use backup::check::Checker;
+use backup::inventory::{Inventory, head_of};
 use backup::target::Target;
 use mdm_api::backup_store::{DAMAGED_NAMED_MAX, REPORT_MS, StoreCheck};
+use mdm_api::catalogue::{CatalogueHead, CataloguePage, ListedBackup};
 use mdm_api::command::{Query, QueryAnswer};
 use mdm_api::control::{Request, Response};
 use tokio::sync::Notify;
@@ -16,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::stores::{StoreConfig, open};
 use super::task::{clip, describe};
+use sdc_client::runtime::Cluster;
 use sdc_volume::link::SystemLink;
 
 /// The time between two checks of a store that is in order.
@@ -53,6 +56,21 @@ struct State {
     must_have_backups: bool,
     running: Option<Running>,
     last: Option<StoreCheck>,
+    /// What the last check has read, unless it failed.
+    catalogue: Option<Arc<Catalogue>>,
+}
+
+/// The backups of a store.
+struct Catalogue {
+    head: CatalogueHead,
+    read_at: Instant,
+    backups: Vec<ListedBackup>,
+}
+
+impl Catalogue {
+    fn head(&self) -> CatalogueHead {
+        CatalogueHead { age_ms: self.read_at.elapsed().as_millis() as u64, ..self.head }
+    }
 }
 
 /// A check in progress.
@@ -83,15 +101,15 @@ impl Watch {
     /// Starts the checks and their reports.
     pub(super) fn start(self: Arc<Self>, link: Arc<SystemLink>) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("store").build()?;
-        let own = self.clone();
+        let (own, own_link) = (self.clone(), link.clone());
         let thread = std::thread::Builder::new().name("store".to_owned());
-        thread.spawn(move || runtime.block_on(own.keep_checking())).context("cannot start a thread")?;
+        thread.spawn(move || runtime.block_on(own.keep_checking(&own_link))).context("cannot start a thread")?;
         tokio::spawn(async move { self.keep_reporting(&link).await });
         Ok(())
     }
 
-    async fn keep_checking(&self) {
-        let mut checker = Checker::default();
+    async fn keep_checking(&self, link: &SystemLink) {
+        let (mut checker, mut inventory) = (Checker::default(), Inventory::default());
         loop {
             let due = self.state().due.filter(|due| *due > Instant::now());
             match due {
@@ -99,12 +117,12 @@ impl Watch {
                     () = sleep_until(due) => {}
                     () = self.has_news.notified() => {}
                 },
-                None => self.check(&mut checker).await,
+                None => self.check(&mut checker, &mut inventory, link).await,
             }
         }
     }
 
-    async fn check(&self, checker: &mut Checker) {
+    async fn check(&self, checker: &mut Checker, inventory: &mut Inventory, link: &SystemLink) {
         let must_have_backups = {
             let mut state = self.state();
             if std::mem::take(&mut state.may_be_full) {
@@ -121,11 +139,19 @@ impl Watch {
             if check.is_empty && must_have_backups {
                 check.problem = Some(super::backups::lost_store(&target));
             }
-            anyhow::Ok(check)
+            // An empty store may only be unmounted.
+            if !is_begun {
+                return Ok((check, None));
+            }
+            let damaged = check.contents.as_ref().map_or(&[][..], |contents| &contents.damaged);
+            let (revision, read_at) = (link.map().borrow().revision(), Instant::now());
+            let backups = inventory.read(&target, damaged).await?;
+            anyhow::Ok((check, Some(Arc::new(Catalogue { head: head_of(&backups, revision), read_at, backups }))))
         };
         let checked = checked.await;
         let mut state = self.state();
-        let check = checked.unwrap_or_else(|error| state.with_problem(describe(&error)));
+        let (check, catalogue) = checked.unwrap_or_else(|error| (state.with_problem(describe(&error)), None));
+        state.catalogue = catalogue;
         if check.problem.is_some() || check.lacks_space() || checker.is_behind() {
             state.due = state.due.map(|due| due.min(Instant::now() + SHORT_PAUSE));
         }
@@ -135,19 +161,34 @@ impl Watch {
 
     async fn keep_reporting(&self, link: &SystemLink) {
         loop {
-            let check = self.state().report(Instant::now());
+            let (check, catalogue) = {
+                let mut state = self.state();
+                (state.report(Instant::now()), state.catalogue.clone())
+            };
             if let Some(check) = check {
-                match link.ask_once(Request::Query(Query::BackupStore(self.name.clone(), Box::new(check)))).await {
-                    Ok(Response::Query(QueryAnswer::BackupStore(is_lost))) => {
-                        if std::mem::replace(&mut self.state().must_have_backups, is_lost) != is_lost {
-                            self.note(News::Changed);
-                        }
-                    }
-                    other => tracing::debug!(store = self.name, ?other, "cannot report the state of a backup store"),
-                }
+                self.send(link, check, catalogue.as_deref()).await;
             }
             // Without a new result, the last one is repeated.
             let _no_result = timeout(Duration::from_millis(REPORT_MS), self.has_result.notified()).await;
+        }
+    }
+
+    /// Sends the check, and as much of the catalogue as the leader then asks for.
+    async fn send(&self, link: &SystemLink, mut check: StoreCheck, catalogue: Option<&Catalogue>) {
+        check.catalogue = catalogue.map(Catalogue::head);
+        let mut answer = link.ask_once(Request::Query(Query::BackupStore(self.name.clone(), Box::new(check)))).await;
+        while let (Ok(Response::Query(QueryAnswer::CatalogueFrom(first))), Some(own)) = (&answer, catalogue) {
+            let page = CataloguePage::of(&self.name, own.head(), &own.backups, *first);
+            answer = link.ask_once(Request::Query(Query::Catalogue(page))).await;
+        }
+        match answer {
+            Ok(Response::Query(QueryAnswer::BackupStore(is_lost))) => {
+                if std::mem::replace(&mut self.state().must_have_backups, is_lost) != is_lost {
+                    self.note(News::Changed);
+                }
+            }
+            Ok(Response::Noted) => {}
+            other => tracing::debug!(store = self.name, ?other, "cannot report the state of a backup store"),
         }
     }
 }

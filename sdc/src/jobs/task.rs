@@ -48,7 +48,10 @@ impl Task {
         TaskProgress {
             done_bytes: self.progress.done_bytes.load(Ordering::Relaxed),
             all_bytes: self.progress.all_bytes.load(Ordering::Relaxed),
-            copied_bytes: self.progress.moved_bytes.load(Ordering::Relaxed),
+            copied_bytes: [&self.progress.moved_bytes, &self.progress.read_back_bytes]
+                .map(|bytes| bytes.load(Ordering::Relaxed))
+                .iter()
+                .sum(),
             is_cleaning: self.is_cleaning.load(Ordering::Relaxed),
         }
     }
@@ -116,6 +119,9 @@ impl Task {
             Work::Backup(backup) => backups::back_up(self, backup).await?,
             Work::Restore { store, backup, volume, position } => {
                 backups::restore(self, &store, &backup, volume, position).await?
+            }
+            Work::ReadLabels { store, backup } => {
+                self.unless_stopped(backups::read_labels(self, &store, &backup)).await?
             }
         }))
     }

@@ -82,6 +82,8 @@ pub struct Progress {
     pub moved_bytes: AtomicU64,
     /// What was written to a backup store, or read from it.
     pub stored_bytes: AtomicU64,
+    /// What a new backup has read of its store, to see that it is there.
+    pub read_back_bytes: AtomicU64,
     notes: Mutex<Vec<String>>,
 }
 

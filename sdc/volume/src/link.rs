@@ -292,8 +292,9 @@ impl SystemLink {
         stores: Vec<String>,
         keys: Vec<String>,
         tasks: Vec<(TaskId, TaskProgress)>,
+        synced: Vec<(u64, bool)>,
     ) -> anyhow::Result<Assignments> {
-        let report = RunnerReport { process: self.start, stores, keys, tasks };
+        let report = RunnerReport { process: self.start, stores, keys, tasks, synced: Some(synced) };
         match self.client.request(Request::Tasks(report), PRESENT_TIMEOUT).await? {
             Response::Tasks(assignments) => Ok(assignments),
             other => anyhow::bail!("unexpected response to a report of tasks: {other:?}"),

@@ -1,9 +1,10 @@
-//! Policies, and backups whose runner is killed, with real processes. `moves.rs` has moves.
+//! Policies, backup sets, and backups whose runner is killed, with real processes. `moves.rs` has moves.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::figures::metric;
@@ -29,9 +30,13 @@ fn column(system: &System, line: &str, key: &str) -> anyhow::Result<Vec<String>>
 
 /// The state of the policy after one more run.
 fn run_policy(system: &System, name: &str) -> anyhow::Result<Value> {
+    run_policy_within(system, name, TIMEOUT)
+}
+
+fn run_policy_within(system: &System, name: &str, timeout: Duration) -> anyhow::Result<Value> {
     scli(system, &format!("policy run {name}"))?;
     let policy = || scli(system, &format!("policy show {name}"));
-    shell::wait_until("the run ends", TIMEOUT, || Ok(policy()?["pending"] == 0))?;
+    shell::wait_until("the run ends", timeout, || Ok(policy()?["pending"] == 0))?;
     Ok(policy()?["state"].clone())
 }
 
@@ -145,6 +150,89 @@ fn a_damaged_store_is_an_alert_and_a_recovered_volume_keeps_its_policy() {
     .unwrap();
 }
 
+/// Writes a MiB to each of two volumes, which no other volume or round has.
+fn write_round(system: &System, round: u64) -> anyhow::Result<()> {
+    for (number, volume) in (0..).zip(["data", "wal"]) {
+        Client::connect(&system.nbd(volume)?)?.write(0, &block(round * 2 + number))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_set_is_kept_whole_and_replaces_its_volumes_from_any_host() {
+    let volumes = vec!["data:8MiB", "wal:8MiB"];
+    with_system(&Options { mdm: 1, sds: 2, sdc: 2, devices: 1, volumes, ..Options::default() }, |system| {
+        let folder = tempfile::tempdir()?;
+        ["sdc1", "sdc2"].into_iter().try_for_each(|client| add_store(system, client, folder.path()))?;
+        scli(system, "sdc allow-jobs sdc2")?;
+        let mut made = Value::Null;
+        for round in 0..2 {
+            write_round(system, round)?;
+            made = scli(system, "backup add data wal --to nas --keep 1")?;
+        }
+        write_round(system, 2)?;
+        let ids = Vec::from_iter(made["ids"].as_str().context("no ids")?.split(','));
+        shell::wait_until("the managers list the last set", TIMEOUT, || {
+            Ok(column(system, "backup list", "id")? == ids)
+        })?;
+        let sets = column(system, "backup list", "set")?;
+        ensure!(sets[0] == sets[1] && !sets[0].is_empty(), "{sets:?}");
+
+        let replace = || scli(system, &format!("backup restore {} --replace", ids[1]));
+        let refusal = format!("{:?}", replace());
+        ensure!(refusal.contains("data is in use on sdc1; wal is in use on sdc1"), "{refusal}");
+        let before = column(system, "volume list", "id")?;
+        ["volume unmap data", "volume unmap wal"].into_iter().try_for_each(|line| scli(system, line).map(drop))?;
+        replace()?;
+        ensure!(column(system, "volume list", "id")? == before && column(system, "trash list", "name")?.len() == 2);
+        scli(system, "trash restore wal --name spoilt")?;
+        for (volume, number) in [("data", 2), ("wal", 3), ("spoilt", 5)] {
+            scli(system, &format!("volume map {volume} --sdc sdc1"))?;
+            ensure!(Client::connect(&system.nbd(volume)?)?.read_all()?.starts_with(&block(number)), "{volume} differs");
+        }
+        // The base of the next backup is of the old data.
+        let next = scli(system, "backup add data --to nas")?["id"].clone();
+        let image = folder.path().join("data.img");
+        scli(
+            system,
+            &format!("backup restore {} --from nas --to-file {}", next.as_str().context("no id")?, image.display()),
+        )?;
+        ensure!(std::fs::read(image)?.starts_with(&block(2)), "the backup after a replacement differs");
+        Ok(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_volume_is_unprotected_once_its_only_backup_is_removed_or_fails_its_verification() {
+    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let (folder, other) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        add_store(system, "sdc1", folder.path())?;
+        Client::connect(&system.nbd("data")?)?.write(0, &block(1))?;
+        let becomes = |state: &str| {
+            shell::wait_until(state, TIMEOUT, || Ok(column(system, "protection list", "state")? == [state]))
+        };
+        let url = format!("file://{}", other.path().display());
+        for store in ["nas", &url] {
+            scli(system, &format!("backup add data --to {store}"))?;
+            becomes("backed up")?;
+            scli(system, &format!("backup remove data --from {store}"))?;
+            becomes("unprotected")?;
+        }
+        scli(system, &format!("backup add data --to {url}"))?;
+        becomes("backed up")?;
+        let objects = other.path().join("objects").display().to_string();
+        shell::succeed("find", &[&objects, "-type", "f", "-size", "+100k", "-delete"])?;
+        ensure!(scli(system, &format!("backup verify data --from {url}")).is_err());
+        becomes("unprotected")?;
+        shell::wait_until("an alert says so", TIMEOUT, || {
+            Ok(column(system, "alert list", "code")?.contains(&"backup_lost".to_owned()))
+        })
+    })
+    .unwrap();
+}
+
 #[test]
 fn a_name_never_removes_the_backup_of_another_system() {
     let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
@@ -247,4 +335,54 @@ fn a_thousand_volumes_under_an_hourly_policy_keep_every_step_of_the_leader_below
         })
     })
     .unwrap();
+}
+
+#[test]
+#[ignore = "speed: it times writes"]
+fn a_run_over_a_thousand_volumes_pauses_no_write_for_a_second() {
+    let options = Options { sds: 3, devices: 1, device_size: "8GiB", volumes: vec!["data:8MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let folder = tempfile::tempdir()?;
+        add_store(system, "sdc1", folder.path())?;
+        scli(system, "sdc allow-jobs sdc1")?;
+        scli(system, "policy add --name snapshots --every 366d --keep 1 --label tier")?;
+        scli(system, "policy add --name backups --every 366d --keep 1 --label tier --store nas")?;
+        for number in 0..1000 {
+            scli(system, &format!("volume add --name v{number} --size 8MiB"))?;
+            scli(system, &format!("volume label v{number} --key tier --value gold"))?;
+        }
+        let mut clients = Vec::new();
+        for number in (0..1000).step_by(10) {
+            scli(system, &format!("volume map v{number} --sdc sdc1"))?;
+            clients.push(Client::connect(&system.nbd(&format!("v{number}"))?)?);
+        }
+        for policy in ["snapshots", "backups"] {
+            let (started, has_ended) = (Instant::now(), AtomicBool::new(false));
+            let longest = std::thread::scope(|scope| {
+                let writers = clients.iter_mut().map(|client| scope.spawn(|| longest_write(client, &has_ended)));
+                let writers = Vec::from_iter(writers);
+                let state = run_policy_within(system, policy, 15 * TIMEOUT);
+                has_ended.store(true, Ordering::Relaxed);
+                ensure!(state? == "idle");
+                let waits = writers.into_iter().map(|writer| writer.join().ok().context("a writer has failed")?);
+                Ok(waits.collect::<anyhow::Result<Vec<_>>>()?.into_iter().max())
+            })?;
+            println!("{policy}: the run took {:.0?}, and the longest write {longest:.0?}", started.elapsed());
+            ensure!(longest < Some(Duration::from_secs(1)));
+        }
+        Ok(())
+    })
+    .unwrap();
+}
+
+/// Writes ten times a second, so no pause is missed by more than that.
+fn longest_write(client: &mut Client, has_ended: &AtomicBool) -> anyhow::Result<Duration> {
+    let mut longest = Duration::ZERO;
+    while !has_ended.load(Ordering::Relaxed) {
+        let started = Instant::now();
+        client.write(0, &[7; 4096])?;
+        longest = longest.max(started.elapsed());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(longest)
 }

@@ -9,11 +9,11 @@ use mdm_api::epoch::Nanos;
 use mdm_api::frame::FrameKind;
 use sds_api::seal::{Sealer, Unsealer};
 
+use crate::backup_store::BackupStore;
 use crate::check::Watch;
 use crate::clock::{Clock, RATE_TRUE, SECOND, Time};
 use crate::cluster::Directory;
 use crate::history::History;
-use crate::host::sdc::task::BackupStore;
 use crate::marks::Marks;
 use crate::net::{ConnId, Effects, Frame, Later, Net, NodeId, Port, Reach, Signal};
 use crate::plan::Plan;

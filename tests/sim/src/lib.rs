@@ -3,6 +3,7 @@
 //!
 //! Always true: equal seeds give equal runs, event for event, in any process.
 
+pub mod backup_store;
 pub mod check;
 pub mod clock;
 pub mod cluster;

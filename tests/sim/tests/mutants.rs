@@ -1,7 +1,7 @@
 //! The net holds: code that is broken on purpose, in one way at a time, is found by the simulator within so many seeds.
 //!
 //! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
-//! `MUTANT=name` runs one, `MUTANT=replication` and `MUTANT=coding` those of one feature,
+//! `MUTANT=name,name` runs some, `MUTANT=replication`, `MUTANT=coding` and `MUTANT=jobs` those of one feature,
 //! `FIRST_SEED=n` begins elsewhere,
 //! `TRACE=1` prints what happens.
 
@@ -140,7 +140,12 @@ const OF_REPLICATION: [Mutant; 13] = [
 
 const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutWait, Mutant::RemoveUserAtOnce];
 
+const OF_JOBS: [Mutant; 3] = [Mutant::RetakeEachVolumeAlone, Mutant::ExpireEachVolumeAlone, Mutant::SkipReadBack];
+
 fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
+    if OF_JOBS.contains(&mutant) {
+        return sim::jobs::run(seed, prints).failure;
+    }
     if OF_SHARES.contains(&mutant) {
         return sim::shares::run(seed, prints).failure;
     }
@@ -175,8 +180,9 @@ fn every_mutant_is_found() {
     };
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
+        Some(name) if name == "jobs" => OF_JOBS.contains(mutant),
         Some(name) if name == "coding" => OF_CODING.contains(mutant) && !has_story(mutant),
-        Some(name) => *name == format!("{mutant:?}"),
+        Some(name) => name.split(',').any(|name| name == format!("{mutant:?}")),
         None => !LEFT_OUT.contains(mutant) && !has_story(mutant),
     };
     let mutants: Vec<Mutant> = Mutant::ALL.iter().copied().filter(is_wanted).collect();

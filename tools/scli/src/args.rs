@@ -72,7 +72,7 @@ async fn carry_out(matches: ArgMatches, format: Format) -> anyhow::Result<ExitCo
         return show(&session, noun, wait::run(&session, sub, format).await?, format).await;
     }
     let (name, given) = sub.subcommand().unwrap_or(("", sub));
-    let Some(verb) = verbs::find(noun, name) else {
+    let Some(verb) = verbs::find(noun, name).filter(|_| noun != backup::NOUN) else {
         return special(&matches, format).await.map(|()| ExitCode::SUCCESS);
     };
     let values = values(verb, given);
@@ -112,7 +112,7 @@ async fn special(matches: &ArgMatches, format: Format) -> anyhow::Result<()> {
             let given = sub.subcommand_matches(docker_token::VERB).context("name a host")?;
             docker_token::run(&Session::open(matches)?, given, format).await
         }
-        Some(("backup", sub)) => backup::run(matches, sub, format).await,
+        Some((backup::NOUN, sub)) => backup::run(matches, sub, format).await,
         Some(("snapshot", sub)) if sub.subcommand_name() == Some(diff::VERB) => {
             let given = sub.subcommand_matches(diff::VERB).context("name two snapshots")?;
             diff::run(matches, given, format).await
@@ -161,8 +161,8 @@ async fn login(matches: &ArgMatches, sub: &ArgMatches, format: Format) -> anyhow
     output::print_done(&format!("Logged in as {user} with role {role:?}."), &[("user", user.clone())], format)
 }
 
-/// Values of a verb's arguments from what clap parsed.
-fn values(verb: &Verb, matches: &ArgMatches) -> Values {
+/// What the command line gives for the arguments of a verb.
+pub fn values(verb: &Verb, matches: &ArgMatches) -> Values {
     let mut values = Values::default();
     for argument in verb.arguments {
         if argument.kind == Kind::Flag {
@@ -252,7 +252,7 @@ pub fn command() -> Command {
         .subcommand(top::command())
         .subcommand(wait::command())
         .subcommand(rehearse::command());
-    for (noun, about) in verbs::nouns() {
+    for (noun, about) in verbs::nouns().into_iter().filter(|(noun, _)| *noun != backup::NOUN) {
         if let Some(verb) = verbs::find(noun, "") {
             command = command.subcommand(verb_command(verb).name(noun).about(about));
             continue;

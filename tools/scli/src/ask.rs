@@ -262,8 +262,10 @@ pub async fn command(session: &Session, mut command: AdminCommand) -> anyhow::Re
     if let AdminCommand::StartJob { order: JobOrder::Backup { volume, .. }, .. } = &command {
         sync::write_out(session, [volume]).await?;
     }
-    let mut id = [0; 16];
-    getrandom::fill(&mut id).context("cannot get random numbers from the kernel")?;
+    if let AdminCommand::StartJob { order: JobOrder::BackupSet { volumes, .. }, .. } = &command {
+        sync::write_out(session, volumes).await?;
+    }
+    let id = mdm_net::clock::random()?;
     let request = Request::Admin { request_id: u128::from_le_bytes(id), command };
     match session.ask(request, timeout).await? {
         Response::Command(answer) => Ok(answer),

@@ -84,19 +84,42 @@ pub async fn run(
         let text = format!("Job {id} has started. `scli job show {id}` shows its progress.");
         return Ok(Outcome::Done { text, fields: vec![("job", id.to_string())] });
     }
-    let followed = session.for_task(unless_interrupted(follow(session, id))).await;
-    let job = followed.map_err(|error| {
+    let followed = session.for_task(unless_interrupted(follow_set(session, id))).await;
+    let jobs = followed.map_err(|error| {
         error.context(format!("job {id} continues: see `scli job show {id}`, or end it with `scli job cancel {id}`"))
     })?;
-    job.notes.iter().for_each(|note| eprintln!("scli: {}", mdm_api::text::printable(note)));
-    match job.state {
-        JobState::Done => Ok(done(&job)),
-        JobState::Cancelled => bail!("the {} was cancelled", job.title()),
-        _ => Err(anyhow!("{}", job.detail).context(format!("the {} failed", job.title()))),
+    jobs.iter().flat_map(|job| &job.notes).for_each(|note| eprintln!("scli: {}", mdm_api::text::printable(note)));
+    // The other restores of a set only repeat the reason of the first that failed.
+    match jobs.iter().filter(|job| job.state != JobState::Done).min_by_key(|job| job.detail.len()) {
+        None => Ok(all_done(&jobs)),
+        Some(job) if job.state == JobState::Cancelled => bail!("the {} was cancelled", job.title()),
+        Some(job) => Err(anyhow!("{}", job.detail).context(format!("the {} failed", job.title()))),
     }
 }
 
-fn done(job: &JobView) -> Outcome {
+/// Follows a job, and then the others of its set.
+async fn follow_set(session: &Session, id: JobId) -> anyhow::Result<Vec<JobView>> {
+    let mut jobs = vec![follow(session, id).await?];
+    if let Some(set) = jobs[0].set.clone() {
+        let all = ask::system_view(session).await?.jobs;
+        for other in all.iter().filter(|other| other.id != id && other.set.as_ref() == Some(&set)) {
+            jobs.push(follow(session, other.id).await?);
+        }
+    }
+    Ok(jobs)
+}
+
+/// A line for each job. The fields are those of the first, and name all backups if there are several.
+fn all_done(jobs: &[JobView]) -> Outcome {
+    let (lines, fields): (Vec<_>, Vec<_>) = jobs.iter().map(done).unzip();
+    let mut fields = fields.into_iter().next().unwrap_or_default();
+    if jobs.len() > 1 {
+        fields.push(("ids", Vec::from_iter(jobs.iter().filter_map(|job| job.backup.as_deref())).join(",")));
+    }
+    Outcome::Done { text: lines.join("\n"), fields }
+}
+
+fn done(job: &JobView) -> (String, Vec<(&'static str, String)>) {
     let (name, backup) = (&job.volume_name, job.backup.clone().unwrap_or_default());
     let (text, mut fields) = match job.kind {
         JobKind::Backup => (
@@ -110,7 +133,7 @@ fn done(job: &JobView) -> Outcome {
         ),
     };
     fields.push(("job", job.id.to_string()));
-    Outcome::Done { text, fields }
+    (text, fields)
 }
 
 /// Shows a job's progress until it has an outcome and has cleaned up.

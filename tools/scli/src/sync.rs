@@ -3,23 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use mdm_api::command::{ObjectRef, SystemView};
 use mdm_api::ids::VolumeId;
 use mdm_api::model::AccessMode;
 use sdc_api::LocalStatus;
 use sdc_api::client::status_here;
-use sdc_api::mounts::file_systems;
+use sdc_api::mounts::sync_command;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
 use crate::ask;
 use crate::session::Session;
 
-/// How long one file system may take. A volume whose writes hang must not keep anybody from taking a snapshot of it.
+/// How long a volume's file systems may take. A volume whose writes hang must not keep anybody from taking a snapshot of it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Who may have unwritten data of a volume.
@@ -79,17 +78,13 @@ fn writers(view: &SystemView, here: Option<&LocalStatus>, volume: VolumeId) -> W
     writers
 }
 
-/// By another process: one that waits for a device cannot be ended, and this one has more to do.
 async fn sync(device: &Path) -> anyhow::Result<()> {
-    for path in file_systems(device).with_context(|| format!("cannot see what is mounted from {}", device.display()))? {
-        let mut sync = Command::new("sync");
-        sync.arg("-f").arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let done = tokio::time::timeout(TIMEOUT, sync.output()).await;
-        let done = done.with_context(|| format!("{} was not synced within {TIMEOUT:?}", path.display()))?;
-        let done = done.context("cannot run `sync`")?;
-        if !done.status.success() {
-            bail!("{}", String::from_utf8_lossy(&done.stderr).trim());
-        }
-    }
+    let command =
+        sync_command(device).with_context(|| format!("cannot see what is mounted from {}", device.display()))?;
+    let Some(command) = command else { return Ok(()) };
+    let done = tokio::time::timeout(TIMEOUT, Command::from(command).output()).await;
+    let done = done.with_context(|| format!("its file systems were not synced within {TIMEOUT:?}"))?;
+    let done = done.context("cannot run `sync`")?;
+    ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
     Ok(())
 }

@@ -108,7 +108,8 @@ fn layout(command: &str) -> Option<Layout> {
             of(&["volume"], &["size_bytes", "copied_bytes", "last_copy_bytes"], &["sds", "device", "path"])
         }
         "backup list" => {
-            of(&["id"], &["created_s", "size_bytes", "claim"], &["container_name", "volume", "written_bytes", "system"])
+            let extra = &["container_name", "created_s", "store", "written_bytes", "volume", "system"];
+            of(&["id"], &["size_bytes", "set", "state", "claim"], extra)
         }
         "backup-store list" => of(
             &["name"],
@@ -208,7 +209,7 @@ mod tests {
     fn every_list_fits_whatever_its_fields_hold_and_keeps_ids_and_names_whole() {
         // Alerts and events are not tables.
         let lists = VERBS.iter().filter(|verb| verb.verb == "list" && !["alert", "event"].contains(&verb.noun));
-        let others = ["volume where", "device volumes", "backup list", "rollback", "top"].map(str::to_owned);
+        let others = ["volume where", "device volumes", "rollback", "top"].map(str::to_owned);
         let (id, name) = ("1".repeat(16), "n".repeat(NAME_BYTES_MAX));
         for command in lists.map(|verb| format!("{} list", verb.noun)).chain(others) {
             let Layout { identity, main, extra } =

@@ -78,8 +78,9 @@ impl AdminCommand {
             Self::AllowJobs { sdc, .. } => of(Jobs).client(sdc),
             Self::AddPolicy { name, settings, volumes, .. } => {
                 let is_basic = !settings.verifies && settings.calendar == Default::default();
-                let policy =
-                    of(if is_basic { Jobs } else { Calendars }).texts("time zone", &settings.calendar.time_zone);
+                let feature = if is_basic { Jobs } else { Calendars };
+                let policy = of(if settings.skips_verification { BackupSets } else { feature });
+                let policy = policy.texts("time zone", &settings.calendar.time_zone);
                 let policy = policy.names([name]).uses(Use::AttachPolicy, volumes).texts("label", &settings.label);
                 policy.adds_metadata()
             }
@@ -205,6 +206,16 @@ fn of_job(order: &JobOrder) -> Footprint<'_> {
             .texts("store", [store])
             .texts("backup", [backup])
             .texts("label", labels.values()),
+        JobOrder::BackupSet { volumes, store, .. } => {
+            Footprint { feature: Feature::BackupSets, ..job.uses(Use::Backup, volumes).texts("store", [store]) }
+        }
+        // The effect asks the roles of the volumes that are replaced, because these need not exist.
+        JobOrder::RestoreSet(order) => Footprint { feature: Feature::BackupSets, ..job }
+            .adds_metadata()
+            .names(order.volumes.iter().map(|volume| &volume.name))
+            .texts("store", [&order.store])
+            .texts("backup", order.volumes.iter().map(|volume| &volume.backup).chain([&order.backup]))
+            .texts("volume", &order.only),
     }
 }
 
@@ -213,7 +224,8 @@ fn of_policy(change: &PolicyChange) -> Footprint<'_> {
     match change {
         PolicyChange::Set { label, .. } => policy.texts("label", label),
         PolicyChange::Update(update) => {
-            Footprint::of(Feature::Calendars).texts("label", &update.label).texts("time zone", &update.time_zone)
+            let feature = if update.skips_verification { Feature::BackupSets } else { Feature::Calendars };
+            Footprint::of(feature).texts("label", &update.label).texts("time zone", &update.time_zone)
         }
         PolicyChange::Rename { name } => policy.names([name]),
         PolicyChange::Attach { volume } => policy.uses(Use::AttachPolicy, [volume]),

@@ -10,8 +10,9 @@ use crate::calendar::{Weekdays, Zone};
 use crate::command::{AdminCommand as Admin, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::job::JobOrder;
-use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX};
+use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, OBJECT_BYTES_MAX};
 use crate::policy::{KEEP_MAX, PolicyChange, PolicySettings, PolicyUpdate};
+use crate::restore::RestoreOrder;
 
 const POLICY: Argument = target("policy", "The policy");
 const CLIENT: Argument = target("sdc", "The data client");
@@ -44,8 +45,8 @@ const WEEKLY: Argument = optional("keep-weekly", PERIODS, "Also keep the last on
 const MONTHLY: Argument = optional("keep-monthly", PERIODS, "Also keep the last one of so many months");
 const VERIFY: Argument = optional(
     "verify",
-    Kind::Choice(&["on", "off"]),
-    "Read each backup back, and compare it with its snapshot; default off",
+    Kind::Choice(&["partial", "on", "off"]),
+    "Read backups back; partial, the default: new data and some old data; on: all data, compared with the snapshot",
 );
 
 fn start(order: JobOrder) -> Made {
@@ -81,6 +82,7 @@ fn update(v: &Values) -> Result<PolicyUpdate, CommandError> {
         time_zone: zone.or(zone_of_time).map(|zone| zone.name().to_owned()),
         keep_by_date: [DAILY, WEEKLY, MONTHLY].map(|count| v.text_opt(count.name)?.parse().ok()),
         verifies: v.text_opt(VERIFY.name).map(|word| word == "on"),
+        skips_verification: v.text_opt(VERIFY.name).is_some_and(|word| word == "off"),
     })
 }
 
@@ -92,6 +94,17 @@ fn set_policy(v: &Values) -> Made {
         return Err(CommandError::new(E::InvalidArgument, "No setting was given", remedy));
     }
     change_policy(v, PolicyChange::Update(Box::new(update)))
+}
+
+fn restore(v: &Values) -> Made {
+    let (name, only) = (v.text_opt("name"), v.texts("only"));
+    if name.is_some() == v.flag("replace") || name.is_some() && !only.is_empty() {
+        let remedy = "give either --name for a new volume, or --replace and perhaps --only";
+        return Err(CommandError::new(E::InvalidArgument, "It is not clear which volumes to restore to", remedy));
+    }
+    let (store, storage_pool) = (v.text_opt("from").unwrap_or_default(), v.text_opt("storage-pool").map(ObjectRef));
+    let order = RestoreOrder { store, backup: v.text("backup"), name, only, storage_pool, volumes: Vec::new() };
+    start(JobOrder::RestoreSet(Box::new(order)))
 }
 
 pub(super) const VERBS: &[Verb] = &[
@@ -163,6 +176,30 @@ pub(super) const VERBS: &[Verb] = &[
         |v| change(Admin::AllowJobs { sdc: v.object("sdc"), is_allowed: false }),
     ),
     list("protection", "List each volume's newest snapshot, backup, verified backup and recovery point"),
+    list("backup", "List the backups in the named stores"),
+    verb(
+        "backup",
+        "restore",
+        "Restore a backup to a new volume, or replace the volumes of its application",
+        &[
+            Argument { kind: Kind::Text(OBJECT_BYTES_MAX), ..target("backup", "The backup's id") },
+            optional("name", Kind::Name, "Name of the new volume"),
+            optional(
+                "replace",
+                Kind::Flag,
+                "Put all volumes of the backup's set back under their names; their present data goes to the trash",
+            ),
+            Argument {
+                repeated: true,
+                ..optional("only", Kind::Text(OBJECT_BYTES_MAX), "Replace only this volume of the set")
+            },
+            optional("from", Kind::Name, "The backup's store; needed only if several have it"),
+            optional("storage-pool", Kind::Object, "Storage pool; a replaced volume stays in its pool by default"),
+        ],
+        CONFIGURE,
+        &[E::NotFound, E::VolumeNameInUse, E::VolumeMapped, E::VolumeTooLarge, E::Busy, E::WrongState],
+        restore,
+    ),
     list("backup-store", "List the named backup stores, with what their last checks have found"),
     show("backup-store", "Show a backup store", &[target("object", "The store's name")], &[E::NotFound]),
     list("policy", "List the policies"),

@@ -232,6 +232,7 @@ fn about_noun(noun: &str) -> &'static str {
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",
         "protection" => "How well each volume is protected",
+        "backup" => "Backups of volumes in a directory or an S3 bucket",
         "backup-store" => "The state of the backup stores that data clients have in sdc.toml",
         "peer" => "Peers: other systems with which volumes are replicated",
         "replication" => "Replication groups: volumes with a copy in another system",

@@ -104,6 +104,7 @@ impl Verb {
     pub fn compatible_arguments(&self) -> impl Iterator<Item = &'static Argument> {
         let excluded: &[&str] = match (self.noun, self.verb) {
             ("replication", _) => &["end", "back", "cancel", "force"],
+            ("backup", "restore") => &["name"],
             ("storage-pool", "set") => &super::pool_coding::NAMES,
             _ => &[],
         };

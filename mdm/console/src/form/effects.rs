@@ -3,6 +3,7 @@
 use maud::{Html, html};
 use mdm_api::command::SystemView;
 use mdm_api::model::{Mapping, SdcKind, Volume};
+use mdm_api::restore::members_of;
 use mdm_api::verbs::Verb;
 use mdm_view::rows::{date, size};
 
@@ -55,6 +56,30 @@ fn of_volume(view: &SystemView, verb: &Verb, given: &Typed, volume: &Volume) -> 
     }
 }
 
+/// What a replacement would do to each volume of the backup's set.
+fn of_restore(seen: &Seen<'_>, store: Option<&str>, targets: &[&str]) -> Html {
+    let stores = seen.answers.catalogues.iter().filter(|own| store.is_none_or(|store| own.store == store));
+    let sets = stores.filter_map(|own| {
+        let named = own.backups.iter().find(|backup| targets.contains(&backup.id.as_str()))?;
+        Some(members_of(named, &own.backups))
+    });
+    let present = |name| seen.view.volumes.iter().find(|volume| volume.name == name && !volume.removing);
+    html! {
+        @for backup in sets.take(1).flatten() {
+            li {
+                "With Replace, "
+                @match present(backup.volume()) {
+                    Some(volume) => {
+                        (links::volume(seen.view, volume.id)) " gets back its content of " (date(backup.taken_s))
+                        ". Its present data goes to the trash." (must_unmap(seen.view, volume))
+                    }
+                    None => { (backup.volume()) " is created with its content of " (date(backup.taken_s)) "." }
+                }
+            }
+        }
+    }
+}
+
 const ERASURE: &str = "A disk is erased once it is empty, unless you keep its data. One that is offline, has failed or is removed by force \
                        is not: erase it on its host with blkdiscard --zeroout.";
 
@@ -72,6 +97,7 @@ pub fn of(seen: &Seen<'_>, verb: &Verb, given: &Typed, targets: &[&str]) -> Html
             ("volume" | "snapshot", _) => @for volume in ids("volume").filter_map(|id| view.volumes.iter().find(|one| one.id.0 == id)) {
                 (of_volume(view, verb, given, volume))
             },
+            ("backup", "restore") => (of_restore(seen, given.text("from"), targets)),
             ("sdc", "reset") => @for mapping in mapped(view, |mapping| ids("sdc").any(|id| id == mapping.sdc.0)) { (loses(mapping)) },
             ("system", "drop-former-authority") => {
                 li { "Daemons that were off since the authority was replaced are shut out. These are disconnected now: "

@@ -45,7 +45,7 @@ pub fn content(seen: &Seen<'_>, verb: &Verb, given: &Typed, why: Option<&Why>) -
     let asked = asked.filter(|argument| (verb.verb, argument.name) != ("estimate", "erasure-coding"));
     let is_usual = |argument: &&Argument| {
         argument.required
-            || ["name", "yes"].contains(&argument.name)
+            || ["name", "yes", "replace"].contains(&argument.name)
             || verb.noun == "replication" && argument.name == "volume"
             || verb.noun == "policy" && argument.kind != Kind::Flag
             || verb.arguments.len() <= 3

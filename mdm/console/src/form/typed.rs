@@ -146,9 +146,9 @@ impl Typed {
     pub fn leads_to(&self, verb: &Verb, answer: &CommandAnswer) -> String {
         let made = match answer {
             CommandAnswer::Object { id }
-                if verb.noun == "volume" && matches!(verb.verb, "move" | "flatten" | "backup") =>
+                if matches!((verb.noun, verb.verb), ("volume", "move" | "flatten" | "backup") | ("backup", _)) =>
             {
-                return format!("/show/job/{id:016x}?done=volume.{}", verb.verb);
+                return format!("/show/job/{id:016x}?done={}.{}", verb.noun, verb.verb);
             }
             CommandAnswer::Object { id } if verb.verb == "add" && verb.noun != "user" => Some(*id),
             CommandAnswer::Volume { id, .. } => Some(id.0),

@@ -36,6 +36,7 @@ fn combined(checks: &[&StoreCheck]) -> StoreCheck {
     let newest = checks.iter().max_by_key(|check| (check.problem.is_none(), check.checked_s));
     let mut all = newest.copied().cloned().unwrap_or_default();
     all.problem = checks.iter().find_map(|check| check.problem.clone());
+    all.catalogue = None;
     all.is_full = checks.iter().any(|check| check.is_full);
     let contents = checks.iter().filter_map(|check| Some((check.contents.as_ref()?, check.checked_s)));
     all.contents = contents.max_by_key(|(own, checked_s)| (own.counted_s, *checked_s)).map(|(own, _)| own.clone());

@@ -7,10 +7,10 @@ use mdm_api::task::{TaskProgress, Work};
 
 use crate::State;
 use crate::observed::runners::{Next, Runners};
-use crate::replicated::jobs::{Details, Job, Outcome, Part};
+use crate::replicated::jobs::{Details, Job, Outcome, Part, RestoreStage};
 
 /// All jobs, the oldest first.
-pub(crate) fn views(state: &State, runners: &Runners) -> Vec<JobView> {
+pub fn views(state: &State, runners: &Runners) -> Vec<JobView> {
     state.jobs.values().map(|job| view(state, runners, job)).collect()
 }
 
@@ -26,6 +26,7 @@ fn view(state: &State, runners: &Runners, job: &Job) -> JobView {
     (view.id, view.kind, view.volume, view.runner) = (job.id, job.kind(), job.volume, job.runner.map(|own| own.sdc));
     (view.volume_name, view.requester) = (job.volume_name.clone(), job.requester.clone());
     (view.created_s, view.ended_s) = (job.created_s, job.ended_s);
+    view.set = job.set().map(str::to_owned);
     (view.state, view.detail) = describe(job, runners.next(job), progress);
     if job.is_active() {
         (view.done_bytes, view.all_bytes) = bytes(state, job, progress);
@@ -52,6 +53,12 @@ fn describe(job: &Job, next: Option<&Next>, progress: Option<TaskProgress>) -> (
         (Some(Outcome::Cancelled), _) => (JobState::Cancelled, cleanup),
         (Some(Outcome::Failed { reason, .. }), _) => (JobState::Failed, reason.as_str()),
         (None, Some(Next::Blocked { reason, remedy })) => return (JobState::Waiting, format!("{reason}: {remedy}")),
+        (None, _) if job.restore_stage() == Some(RestoreStage::IsCopied) => {
+            (JobState::Running, "waiting for the other volumes of its set")
+        }
+        (None, Some(Next::AwaitServers)) if job.runner.is_none() => {
+            (JobState::Running, "preparing snapshots and mappings")
+        }
         (None, Some(Next::Queue)) => (JobState::Waiting, "its data client is running other jobs"),
         (None, _) if job.runner.is_none() => (JobState::Waiting, "choosing a data client"),
         (None, _) if progress.is_some_and(|own| own.is_cleaning) => (JobState::Running, "removing old backups"),
@@ -75,6 +82,7 @@ fn bytes(state: &State, job: &Job, progress: Option<TaskProgress>) -> (u64, u64)
             (sum(finished).saturating_add(of_step), sum(&moving.parts))
         }
         Details::Backup(backup) => (of_step, size(backup.snapshot)),
+        Details::Restore(_) if job.restore_stage() == Some(RestoreStage::IsCopied) => (u64::MAX, size(job.volume)),
         Details::Restore(_) => (of_step, size(job.volume)),
     };
     (done.min(all), all)

@@ -4,9 +4,10 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::VolumeId;
+use mdm_api::job::is_url;
 use mdm_api::model::Volume;
 use mdm_api::policy::{ATTACHED_POLICIES_LABEL, ORIGINAL_NAME_LABEL, Policy, awaited_policies, named_policies};
-use mdm_api::protection::{Gap, Protection};
+use mdm_api::protection::{BackupTimes, Gap, Protection};
 use mdm_api::replication::{Group, Role};
 use mdm_api::roles::store_of_base;
 
@@ -29,7 +30,7 @@ pub fn protection(state: &State, project: Option<&str>, now_s: u64) -> Vec<Prote
         let mut own = Protection {
             snapshot_s: snapshots.map(|snapshot| snapshot.created_s).max(),
             backup_s: newest_backup_s(state, volume, |_| true),
-            verified_s: volume.extra.backups.values().filter_map(|times| times.verified_s).max(),
+            verified_s: volume.extra.backups.values().filter_map(BackupTimes::usable_verified_s).max(),
             recovery_point_s: points.get(&volume.id).copied(),
             gap: gaps.get(&volume.id).copied(),
             ..Protection::default()
@@ -57,7 +58,7 @@ fn newest_backup_s(state: &State, volume: &Volume, is_meant: impl Fn(&str) -> bo
     // Release 0.3.0 has left only the bases.
     let bases = state.volumes.copies_of(volume.id).filter(|copy| store_of_base(state, copy).is_some_and(&is_meant));
     recorded
-        .map(|(_, times)| times.newest_s)
+        .map(|(_, times)| times.usable_s())
         .max()
         .or_else(|| bases.map(|base| base.created_s).max())
         .filter(|time_s| *time_s > 0)
@@ -75,7 +76,7 @@ pub(crate) fn overdue<'a>(state: &'a State, policy: &'a Policy, now_s: u64) -> i
     let store = policy.settings.store.as_deref().unwrap_or_default();
     state.volumes.values().filter(move |volume| state.is_served_by(policy, volume)).filter(move |volume| {
         let last_s = if policy.settings.verifies {
-            volume.extra.backups.get(store).and_then(|times| times.verified_s)
+            volume.extra.backups.get(store).and_then(BackupTimes::usable_verified_s)
         } else {
             newest_backup_s(state, volume, |own| own == store)
         };
@@ -84,14 +85,30 @@ pub(crate) fn overdue<'a>(state: &'a State, policy: &'a Policy, now_s: u64) -> i
     })
 }
 
+/// The volumes whose newest backup in a store is damaged or gone, by store. A removal counts only if it leaves a policy's volume with
+/// no backup there. Named stores have their own alert for damage.
+pub(crate) fn lost_backups(state: &State) -> BTreeMap<&String, Vec<&Volume>> {
+    let mut lost: BTreeMap<&String, Vec<&Volume>> = BTreeMap::new();
+    for volume in state.volumes.values().filter(|volume| volume.needs_protection()) {
+        for (store, left) in volume.extra.backups.iter().filter_map(|(store, times)| Some((store, times.left?))) {
+            let is_meant =
+                |policy: &Policy| policy.settings.store.as_ref() == Some(store) && state.is_served_by(policy, volume);
+            if left.is_damaged && is_url(store) || left.newest_s == 0 && state.backup_policies().any(is_meant) {
+                lost.entry(store).or_default().push(volume);
+            }
+        }
+    }
+    lost
+}
+
 /// The policy that a volume needs, and this system lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Missing<'a> {
     /// Its options name this one.
     Named(&'a str),
-    /// It was restored, and its original had this one.
+    /// It was restored or cloned, and its original had this one.
     Inherited(&'a str),
-    /// It was restored under another name. Its original is gone, and had this one, which exists.
+    /// It was restored or cloned under another name. Its original is gone, and had this one, which exists.
     NotAttached(&'a str),
     /// It had a backup policy at a peer.
     Backups,

@@ -48,5 +48,6 @@ pub fn report(
     let (own, configured) = (all.entry(sdc).or_default(), observed.runners.stores(sdc));
     own.insert(store, (now, check));
     own.retain(|store, _| configured.contains(store));
+    observed.catalogues.retain(|store| all.values().any(|own| own.contains_key(store)));
     lacks_backups
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 use mdm_api::file_system::{
-    FileSystemView, FileSystems, Fill, HostReport, LONG_SILENT_MS, REPORT_MS, Users, VolumeReport,
+    FileSystemView, FileSystems, Fill, HostReport, LONG_SILENT_MS, REPORT_MS, Users, VolumeReport, VolumeUser,
 };
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::Volume;
@@ -103,6 +103,12 @@ impl FileSystemReports {
         self.short.get(&volume).map_or(0, |(_, since)| now.ms_since(*since))
     }
 
+    /// The containers, services and pods that use the volume, each with its host.
+    pub(crate) fn users_of(&self, volume: VolumeId) -> impl Iterator<Item = (SdcId, &VolumeUser)> {
+        let hosts = self.volumes.get(&volume).into_iter().flat_map(|own| &own.users);
+        hosts.flat_map(|(sdc, (_, users))| users.named.iter().map(|user| (*sdc, user)))
+    }
+
     pub(crate) fn view_of(&self, volume: VolumeId) -> Option<FileSystemView> {
         self.volumes.get(&volume).map(|own| own.view(volume))
     }
@@ -169,12 +175,17 @@ pub fn report(state: &State, observed: &mut Observed, reporter: Reporter<'_>, re
     }
 }
 
+/// False until every host has had its turn to report to this leader.
+pub(crate) fn are_complete(observed: &Observed, now: Nanos) -> bool {
+    now.ms_since(observed.leader_since()) >= COMPLETE_MS
+}
+
 /// All that is known.
 pub fn views(state: &State, observed: &Observed, now: Nanos) -> FileSystems {
     let known = observed.file_systems.volumes.iter().filter(|(volume, _)| listed(state, **volume).is_some());
 
     FileSystems {
-        is_complete: now.ms_since(observed.leader_since()) >= COMPLETE_MS,
+        is_complete: are_complete(observed, now),
         volumes: known.map(|(volume, own)| own.view(*volume)).collect(),
     }
 }

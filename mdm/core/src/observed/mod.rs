@@ -10,6 +10,7 @@ mod backlog;
 pub(crate) mod backup_stores;
 pub(crate) mod blank_disks;
 pub mod capacity;
+pub(crate) mod catalogues;
 pub(crate) mod due_layers;
 pub(crate) mod file_systems;
 mod flapping;
@@ -33,6 +34,7 @@ pub(crate) mod runners;
 pub(crate) mod shares;
 pub(crate) mod slowness;
 pub(crate) mod survey;
+pub(crate) mod syncs;
 pub(crate) mod trash;
 pub mod versions;
 pub(crate) mod volume_use;
@@ -53,6 +55,7 @@ pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::observed::backup_stores::StoreChecks;
 use crate::observed::blank_disks::BlankDisks;
+use crate::observed::catalogues::Catalogues;
 use crate::observed::file_systems::FileSystemReports;
 use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
@@ -140,6 +143,7 @@ pub struct Observed {
     pub renewals: Renewals,
     /// What data clients have found in their backup stores.
     pub(crate) store_checks: StoreChecks,
+    pub(crate) catalogues: Catalogues,
     /// How full the volumes of containers are, and who uses them.
     pub(crate) file_systems: FileSystemReports,
     /// Data clients that run jobs.
@@ -209,6 +213,7 @@ impl Observed {
         (self.looked_at, self.looked_before) = (now, now);
         self.others_through = None;
         self.runners = Runners::new(now);
+        self.catalogues = Catalogues::default();
         self.shares = ShareReports::default();
         self.file_systems = FileSystemReports::default();
         self.replicators = Replicators::new(now);

@@ -8,6 +8,7 @@ use mdm_api::job::is_url;
 use mdm_api::task::{Assignments, RunnerReport, Task, TaskProgress, Work};
 
 use crate::State;
+use crate::observed::syncs::Syncs;
 use crate::replicated::jobs::{Job, JobAction, Runner};
 
 /// A runner is lost if it has not reported for so long. An idle client reports every 5 s.
@@ -27,7 +28,7 @@ pub(crate) enum Next {
     Run(Box<Work>),
     /// Data servers must confirm a snapshot or a fence.
     AwaitServers,
-    /// Its runners are busy with other jobs.
+    /// Its runners are busy with other jobs, or it waits for the rest of its set.
     Queue,
     /// It may wait for ever.
     Blocked {
@@ -43,6 +44,7 @@ pub struct Runners {
     since: Nanos,
     reports: BTreeMap<SdcId, (Nanos, RunnerReport)>,
     plans: BTreeMap<JobId, Plan>,
+    pub(crate) syncs: Syncs,
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +66,7 @@ impl Runners {
     /// Takes a client's report, and answers it.
     pub fn report(&mut self, state: &State, sdc: SdcId, report: RunnerReport, now: Nanos) -> Assignments {
         let runner = Runner { sdc, process: report.process };
+        let syncs = self.syncs.exchange(sdc, report.synced.as_deref().unwrap_or_default());
         self.reports.insert(sdc, (now, report));
         let task = |job: &Job| {
             let work = match self.next(job) {
@@ -74,7 +77,7 @@ impl Runners {
         };
         let tasks = state.active_jobs().filter(|job| job.runner == Some(runner)).map(task).collect();
         let stores = state.active_jobs().filter(|job| job.sdc == Some(sdc)).filter_map(Job::store);
-        Assignments { tasks, stores: stores.filter(|store| is_url(store)).map(str::to_owned).collect() }
+        Assignments { tasks, stores: stores.filter(|store| is_url(store)).map(str::to_owned).collect(), syncs }
     }
 
     /// The client's process, if it has reported lately and has this store.
@@ -103,6 +106,16 @@ impl Runners {
     /// True if the client has listed its keys, and this is not among them.
     pub(crate) fn lacks_key(&self, sdc: SdcId, key: &str) -> bool {
         self.reports.contains_key(&sdc) && !self.has_key(sdc, key)
+    }
+
+    /// True if the client runs release 0.5.0. It neither syncs file systems nor reads labels.
+    pub(crate) fn is_outdated(&self, sdc: SdcId) -> bool {
+        self.reports.get(&sdc).is_some_and(|(_, report)| report.synced.is_none())
+    }
+
+    /// True if it is worth waiting for the client's sync.
+    pub(crate) fn may_sync(&self, sdc: SdcId, now: Nanos) -> bool {
+        self.is_awaited(sdc, now) || self.offering(sdc, None, now).is_some() && !self.is_outdated(sdc)
     }
 
     /// True if this leader is too new to have heard from all clients.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::backup_set::BackupSet;
 use mdm_api::calendar::Calendar;
-use mdm_api::epoch::Nanos;
-use mdm_api::ids::{SdcId, VolumeId};
-use mdm_api::job::{BACKUP_UNFINISHED_LABEL, is_url};
+use mdm_api::epoch::{Nanos, Revision};
+use mdm_api::ids::{SdcId, StoragePoolId, VolumeId};
+use mdm_api::job::{BACKUP_UNFINISHED_LABEL, BACKUP_UNSYNCED_LABEL, is_url};
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::policy::POLICY_BACKUP_LABEL;
@@ -16,18 +17,22 @@ use mdm_api::task::{BackupTask, BackupTaskExtra, TaskVolume, VolumeCopy, Work};
 
 use crate::State;
 use crate::observed::Observed;
+use crate::observed::groups::pool_through;
 use crate::observed::runners::{Next, Runners};
-use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, Runner, SnapshotUse};
+use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, RestoreStage, Runner, SnapshotUse};
 use crate::replicated::names::{client_name, named};
 
 /// Jobs that one data client runs at a time. Each takes about 100 MiB of its memory.
 const JOBS_PER_RUNNER_MAX: usize = 4;
+/// A client that has so many jobs gets none of a policy. The rest of its places are for commands.
+pub(crate) const POLICY_JOBS_PER_RUNNER_MAX: usize = 2;
 /// A snapshot that is abandoned has held writes for seconds, so it is not tried for ever.
 const LOST_SNAPSHOTS_MAX: u32 = 2;
 
 /// The planning of one pass.
 pub(crate) struct Planner<'a> {
     pub(crate) state: &'a State,
+    pub(crate) observed: &'a Observed,
     pub(crate) runners: &'a Runners,
     pub(crate) now: Nanos,
     /// The runner of each job, including those chosen in this pass, and the store at which the job is stuck.
@@ -38,12 +43,15 @@ impl<'a> Planner<'a> {
     pub(crate) fn new(state: &'a State, observed: &'a Observed, now: Nanos) -> Self {
         let place = |job: &'a Job| Some((job.runner?.sdc, observed.runners.stuck_at(job, now)));
         let assigned = state.active_jobs().filter_map(place).collect();
-        Self { state, runners: &observed.runners, now, assigned }
+        Self { state, observed, runners: &observed.runners, now, assigned }
     }
 
     /// For a job without an outcome. `is_fencing`: it still has mappings that it does not need.
     pub(crate) fn next(&mut self, job: &Job, is_fencing: bool) -> Next {
-        let work = self.check_runner(job).and_then(|runner| {
+        if job.restore_stage() == Some(RestoreStage::IsCopied) {
+            return Next::Queue;
+        }
+        let work = self.check_backup_snapshot(job).and_then(|()| self.check_runner(job)).and_then(|runner| {
             if is_fencing {
                 return Err(Next::AwaitServers);
             }
@@ -52,9 +60,40 @@ impl<'a> Planner<'a> {
         work.map(Box::new).map_or_else(|next| next, Next::Run)
     }
 
+    /// True if all primaries of the pool answer, so that a snapshot there would soon be complete.
+    pub(crate) fn is_responsive(&self, pool: StoragePoolId) -> bool {
+        pool_through(self.state, self.observed, pool) > Revision(0)
+    }
+
+    /// A backup takes no runner's time until its snapshot is complete. The snapshots of a set are taken again together (I64).
+    fn check_backup_snapshot(&self, job: &Job) -> Result<(), Next> {
+        let Details::Backup(backup) = &job.details else { return Ok(()) };
+        let taken = snapshot(self.state, job, Some(backup.snapshot), SnapshotUse::Backup).map(drop);
+        if !matches!(taken, Err(Next::Act(JobAction::Snapshot(_)))) || job.set().is_none() {
+            return taken;
+        }
+        let is_ready = |job: &Job| {
+            self.state.volumes.get(&job.volume).is_none_or(|own| own.cut.is_none() && self.is_responsive(own.pool))
+        };
+        if !is_ready(job) && job.policy.is_some() && self.runners.stalled(job, self.now).is_some() {
+            // The rest of its set then goes on.
+            return Err(fail("no snapshot was taken: its storage pool is unavailable"));
+        }
+        let mut others = self.state.rest_of_set(job).filter(|other| other.is_active());
+        if is_ready(job) && others.all(is_ready) { taken } else { Err(Next::AwaitServers) }
+    }
+
     /// The job's runner, unless it needs another one.
     fn check_runner(&mut self, job: &Job) -> Result<SdcId, Next> {
-        let candidates = self.candidates(job)?;
+        let mut candidates = self.candidates(job)?;
+        if job.restore_stage() == Some(RestoreStage::ReadsLabels) {
+            let outdated = BTreeSet::from_iter(candidates.extract_if(.., |sdc| self.runners.is_outdated(*sdc)));
+            if candidates.is_empty() && !outdated.is_empty() && job.runner.is_none() {
+                let reason =
+                    format!("the data clients that may run it have an older release: {}", self.names(&outdated));
+                return Err(Next::Blocked { reason, remedy: "upgrade one of them".to_owned() });
+            }
+        }
         if let Some(runner) = job.runner {
             let present = self.runners.offering(runner.sdc, job.store(), self.now);
             let is_awaited = self.runners.is_awaited(runner.sdc, self.now);
@@ -67,7 +106,9 @@ impl<'a> Planner<'a> {
             };
         }
         let key = job.store().and(self.key_of(job.volume));
-        let runner = self.choose(&candidates, job.store(), key, JOBS_PER_RUNNER_MAX)?;
+        let jobs_max = if job.policy.is_some() { POLICY_JOBS_PER_RUNNER_MAX } else { JOBS_PER_RUNNER_MAX };
+        let runner = self.best_runner(&candidates, job.store(), key, jobs_max)?;
+        self.assigned.push((runner.sdc, None));
         Err(Next::Act(JobAction::Assign(Some(runner))))
     }
 
@@ -105,8 +146,8 @@ impl<'a> Planner<'a> {
     }
 
     /// The candidate with the fewest jobs, if it has fewer than `jobs_max`. If none has the key, any one fails with the remedy.
-    pub(crate) fn choose(
-        &mut self,
+    pub(crate) fn best_runner(
+        &self,
         candidates: &[SdcId],
         store: Option<&str>,
         key: Option<&str>,
@@ -120,10 +161,7 @@ impl<'a> Planner<'a> {
         match present.min_by_key(|runner| (lacks_key(runner), load(runner))) {
             None => Err(self.without_runner(candidates, store)),
             Some(runner) if load(&runner) >= jobs_max => Err(Next::Queue),
-            Some(runner) => {
-                self.assigned.push((runner.sdc, None));
-                Ok(runner)
-            }
+            Some(runner) => Ok(runner),
         }
     }
 
@@ -203,6 +241,9 @@ impl<'a> Steps<'a> {
         match &self.job.details {
             Details::Move(moving) => self.moving(moving),
             Details::Backup(backup) => self.backup(backup),
+            Details::Restore(restore) if self.job.restore_stage() == Some(RestoreStage::ReadsLabels) => {
+                Ok(Work::ReadLabels { store: restore.store.clone(), backup: restore.backup.clone() })
+            }
             Details::Restore(restore) => Ok(Work::Restore {
                 store: restore.store.clone(),
                 backup: restore.backup.clone(),
@@ -264,11 +305,14 @@ impl<'a> Steps<'a> {
         let record = self.job.policy.and_then(|id| self.state.policies.get(&id));
         let settings = record.map(|record| &record.policy.settings);
         let calendar = settings.map(|own| own.calendar.clone()).filter(Calendar::has_retention);
+        let is_waiting = |job: &Job| job.policy == self.job.policy && job.runner.is_none();
         let extra = BackupTaskExtra {
             lists_changes: true,
             verifies: settings.is_some_and(|own| own.verifies),
             retention: backup.keep.zip(calendar),
-            leaves_cleanup: record.is_some_and(|record| record.has_more_to_do()),
+            leaves_cleanup: record.is_some_and(|own| own.has_more_to_do() || self.state.active_jobs().any(is_waiting)),
+            skips_verification: settings
+                .is_some_and(|own| own.skips_verification || mutants::is_on(Mutant::SkipReadBack)),
         };
         // A policy that was removed meanwhile may have kept more than its number.
         let keeps_by_number = extra.retention.is_none() && record.is_some() == self.job.policy.is_some();
@@ -284,6 +328,8 @@ impl<'a> Steps<'a> {
                 .chain(self.state.attached_policies_label(self.job.volume))
                 .chain(project)
                 .chain(origin)
+                .chain(backup.set.iter().flat_map(BackupSet::labels))
+                .chain(backup.is_unsynced.then(|| (BACKUP_UNSYNCED_LABEL.to_owned(), "yes".to_owned())))
                 .collect(),
             earlier: backup.earlier.iter().filter(is_base).copied().collect(),
             unfinished: unfinished.map(|snapshot| snapshot.id).collect(),
@@ -305,20 +351,8 @@ impl<'a> Steps<'a> {
         labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)))
     }
 
-    /// A snapshot of the job, once it is complete.
     fn snapshot(&self, id: Option<VolumeId>, purpose: SnapshotUse) -> Result<&'a Volume, Next> {
-        match id.and_then(|id| self.state.volumes.get(&id)) {
-            Some(snapshot) if snapshot.cut.is_none() => Ok(snapshot),
-            Some(_) => Err(Next::AwaitServers),
-            None if id.is_some() && self.job.lost_snapshots >= LOST_SNAPSHOTS_MAX => {
-                Err(fail("no snapshot was taken: not all data servers responded in time"))
-            }
-            None => {
-                let source = self.job.snapshot_source(purpose).and_then(|source| self.state.volumes.get(&source));
-                let is_busy = source.is_some_and(|source| source.cut.is_some());
-                Err(if is_busy { Next::AwaitServers } else { Next::Act(JobAction::Snapshot(purpose)) })
-            }
-        }
+        snapshot(self.state, self.job, id, purpose)
     }
 
     /// A volume, once it is mapped to the runner and to nobody else.
@@ -331,6 +365,22 @@ impl<'a> Steps<'a> {
                 Ok(TaskVolume { id, mapped: mapping.mapped })
             }
             _ => Err(Next::AwaitServers),
+        }
+    }
+}
+
+/// A snapshot of the job, once it is complete.
+fn snapshot<'a>(state: &'a State, job: &Job, id: Option<VolumeId>, purpose: SnapshotUse) -> Result<&'a Volume, Next> {
+    match id.and_then(|id| state.volumes.get(&id)) {
+        Some(snapshot) if snapshot.cut.is_none() => Ok(snapshot),
+        Some(_) => Err(Next::AwaitServers),
+        None if id.is_some() && job.lost_snapshots >= LOST_SNAPSHOTS_MAX => {
+            Err(fail("no snapshot was taken: not all data servers responded in time"))
+        }
+        None => {
+            let source = job.snapshot_source(purpose).and_then(|source| state.volumes.get(&source));
+            let is_busy = source.is_some_and(|source| source.cut.is_some());
+            Err(if is_busy { Next::AwaitServers } else { Next::Act(JobAction::Snapshot(purpose)) })
         }
     }
 }

@@ -101,6 +101,7 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
         stores: vec![text("nas")],
         keys: vec![text("main")],
         tasks: vec![(TASK, progress)],
+        synced: None,
     };
     let volume = TaskVolume { id: VOLUME, mapped: AttachGeneration(21) };
     let copy = VolumeCopy { from: volume, since: Some(VolumeId(11)), to: volume };
@@ -119,11 +120,12 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
     let restore = Work::Restore { store: text("nas"), backup: text("db/1"), volume, position: 4 };
     let works = [Work::Copy { copy, position: 4 }, Work::Switch(vec![copy]), Work::Backup(backup), restore];
     let tasks = works.map(|work| Task { id: TASK, revision: Revision(41), work: Some(work) }).into();
+    let assignments = Assignments { tasks, stores: vec![text("s3://b")], syncs: Vec::new() };
     let mut job = JobView::default();
     (job.id, job.runner, job.vtree, job.ended_s) = (JOB, Some(RUNNER.sdc), Some(VtreeId(12)), Some(1_700_000_001));
     vec![
         ("Request.Tasks", request(Request::Tasks(report))),
-        ("Response.Tasks", response(Response::Tasks(Assignments { tasks, stores: vec![text("s3://b")] }))),
+        ("Response.Tasks", response(Response::Tasks(assignments))),
         ("Request.Query.Job", request(Request::Query(Query::Job(JOB)))),
         ("Response.Query.Job", response(Response::Query(QueryAnswer::Job(Box::new(job))))),
         ("Response.Command.Applied", response(Response::Command(CommandAnswer::Applied { revision: Revision(41) }))),
@@ -144,8 +146,10 @@ pub(super) fn state() -> State {
         written_bytes: 5,
         notes: vec![text("note")],
         is_verified: false,
+        set: None,
+        is_unsynced: false,
     };
-    let restore = Restore { store: text("nas"), backup: text("db/1"), labels: labels() };
+    let restore = Restore { store: text("nas"), backup: text("db/1"), labels: labels(), member: None };
     let failed = Outcome::Failed { reason: text("why"), at_s: 1_700_000_001, is_resumable: true, is_dismissed: true };
     let kinds = [
         (Details::Move(moving), Outcome::Cancelled),

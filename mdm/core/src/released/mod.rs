@@ -8,6 +8,7 @@
 mod access;
 #[cfg(feature = "compare-codecs")]
 mod alike;
+mod backup_sets;
 mod capacity;
 mod coding;
 mod coding_estimates;

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::replicated::command::{Command, LeaderCommand, LogEntry, NewToken};
 use crate::replicated::events::older;
 use crate::replicated::limits::AUDIT_LINES_MAX;
+use crate::replicated::names::named;
 use crate::replicated::rules::SHORTER_LOCKS;
 use crate::replicated::state::{JoinToken, State};
 
@@ -474,6 +475,17 @@ impl Subject<'_> {
             JobOrder::Flatten { volume } => (self.volume(volume), "flatten".to_owned()),
             JobOrder::Backup { volume, store, .. } => (self.volume(volume), format!("backup to {store}")),
             JobOrder::Restore { name, backup, .. } => (object("volume", 0, name), format!("restore of {backup}")),
+            JobOrder::BackupSet { volumes, store, .. } => {
+                let names = Vec::from_iter(volumes.iter().map(|volume| self.volume(volume).name));
+                let first = volumes.first().map_or_else(|| object("volume", 0, ""), |volume| self.volume(volume));
+                (first, format!("backup of {} to {store}", named(names)))
+            }
+            JobOrder::RestoreSet(order) => {
+                let first = order.volumes.first().map_or(&order.backup, |volume| &volume.name);
+                let names = named(order.volumes.iter().map(|volume| &volume.name));
+                let replaced = if order.replaces() { format!(", replacing {names}") } else { String::new() };
+                (object("volume", 0, first), format!("restore of {}{replaced}", order.backup))
+            }
         }
     }
 

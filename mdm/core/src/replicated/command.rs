@@ -14,6 +14,7 @@ use mdm_api::ids::{
     UserId, VolumeId, VtreeId,
 };
 use mdm_api::invite::Invited;
+use mdm_api::protection::BackupsLeft;
 use mdm_api::replication::{CutId, Space};
 use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
@@ -306,6 +307,8 @@ pub enum LeaderCommand {
     HostIpsLearned { host: SdcId, ips: BTreeSet<IpAddr> },
     /// An account that was on probation is in use.
     AccountInUse(UserId),
+    /// What a store still has of these volumes. The catalogue was read after `revision`, and says nothing of later backups.
+    BackupsFound { store: String, revision: Revision, volumes: Vec<(VolumeId, Option<BackupsLeft>)> },
 }
 
 /// Why the system deletes volumes in the trash.
@@ -375,6 +378,7 @@ impl LeaderCommand {
             Self::JournalsAdvanced(_) => "journals_advanced",
             Self::HostIpsLearned { .. } => "host_ips_learned",
             Self::AccountInUse(_) => "account_in_use",
+            Self::BackupsFound { .. } => "backups_found",
             Self::UpdateRows(_) => "update_rows",
             Self::PurgeTrash { .. } => "purge_trash",
             Self::StepShare { .. } => "step_share",

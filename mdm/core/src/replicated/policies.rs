@@ -49,7 +49,7 @@ impl PolicyRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Queued {
     pub(crate) volume: VolumeId,
-    /// Its snapshot has failed once. It is tried alone, so that it does not fail with other volumes.
+    /// Its snapshot has failed once. Its application is tried alone, so that it does not fail with others.
     pub(crate) is_retry: bool,
 }
 
@@ -79,6 +79,19 @@ pub enum PolicyAction {
     },
     /// As `Settle`, but only for these snapshots. Each comes with the older ones that the calendar keeps.
     SettleSparing(BTreeMap<VolumeId, Vec<VolumeId>>),
+    /// Takes the snapshots of all these volumes at one moment, and starts a backup of each. It succeeds `Backup`.
+    BackUpSets(Vec<PlannedSet>),
+}
+
+/// Volumes of a policy that belong together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedSet {
+    /// Those that are taken now.
+    pub volumes: Vec<VolumeId>,
+    /// Those that cannot be. Without them, the set is incomplete.
+    pub absent: Vec<VolumeId>,
+    /// Those of the former whose hosts could not sync their file systems.
+    pub unsynced: Vec<VolumeId>,
 }
 
 /// The first scheduled time after this one. Only the leader may ask this of a schedule with a calendar.
@@ -208,6 +221,8 @@ impl State {
 
 #[cfg(test)]
 mod calendar_tests;
+#[cfg(test)]
+mod set_tests;
 #[cfg(test)]
 mod store_tests;
 #[cfg(test)]

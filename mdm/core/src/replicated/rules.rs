@@ -167,6 +167,7 @@ fn of_daemon(command: &DaemonCommand) -> u16 {
         Replicator { .. } => REPLICATION,
         Target { .. } => NVME,
         ReportTask { event: TaskEvent::Verified, .. } => Feature::Calendars.log_rules(),
+        ReportTask { event: TaskEvent::Labels(_), .. } => Feature::BackupSets.log_rules(),
         ReportTask { .. } => JOBS,
         DeviceGrown { .. } => HARDWARE,
         MoveVolumes { .. } => MOVES,
@@ -230,6 +231,7 @@ fn of_leader(command: &LeaderCommand) -> u16 {
         StepPolicy { action: PolicyAction::Plan { .. } | PolicyAction::SettleSparing(_), .. } => {
             Feature::Calendars.log_rules()
         }
+        BackupsFound { .. } | StepPolicy { action: PolicyAction::BackUpSets(_), .. } => Feature::BackupSets.log_rules(),
         StepJob { .. } | CleanUpAfterJobs { .. } | StepPolicy { .. } => JOBS,
         SdsDown { .. } | SdsUp { .. } | PgsActive(_) | FencesDone(_) | VolumesDropped(_) | DevicesDrained(_) => 0,
         SetMdmVoter { .. } | SetMdmAddresses { .. } | SetJoinToken { .. } => 0,

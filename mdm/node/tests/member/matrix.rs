@@ -145,6 +145,7 @@ impl Site {
             Request::Present,
             Request::Tasks(Default::default()),
             Request::Query(Query::BackupStore("nas".to_owned(), Box::default())),
+            Request::Query(Query::Catalogue(Default::default())),
             Request::Query(Query::Shares(Default::default())),
             Request::Query(Query::FileSystems(Default::default())),
             daemon(906, DaemonCommand::Replicator { sdc, command: removed }),
@@ -201,7 +202,7 @@ fn name(request: &Request) -> String {
         Request::BeginTask => "start a session for a long command",
         Request::TestReceivers => "test the receivers of events",
         Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => "see the system",
-        Request::Query(Query::Scope | Query::Protection | Query::RoleChange(..)) => "see the system",
+        Request::Query(Query::Scope | Query::Protection | Query::Backups | Query::RoleChange(..)) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
         Request::Query(Query::Audit(_)) => "see the audit list",
@@ -209,6 +210,7 @@ fn name(request: &Request) -> String {
         Request::Query(Query::JoinTokens) => "see join tokens",
         Request::Query(Query::Shares(_)) => "serve and use its shares",
         Request::Query(Query::BackupStore(..)) => "run its own jobs",
+        Request::Query(Query::Catalogue(_)) => "report the backups in a store",
         Request::Query(Query::FileSystems(_)) => "report how full volumes are",
         Request::Daemon {
             command:

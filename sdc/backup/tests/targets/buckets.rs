@@ -162,6 +162,14 @@ async fn archived_blocks_are_stored_again_and_the_check_needs_no_request_for_eac
     bucket.rules.lock().unwrap().archived.extend(old.iter().map(|name| format!("/bucket/{}", Target::object(name))));
     assert!(bucket.back_up(2).await.starts_with("5 objects of the previous backup were"));
     bucket.rules.lock().unwrap().requests = 0;
-    saved(&target, 3, &bucket.disk, bucket.newest.as_ref()).await.unwrap();
+    save(
+        &target,
+        Arc::new(bucket.disk.clone()),
+        unread(backup(3, &bucket.disk)),
+        bucket.newest.as_ref(),
+        &Arc::default(),
+    )
+    .await
+    .unwrap();
     assert!(bucket.rules.lock().unwrap().requests < 30);
 }

@@ -4,6 +4,7 @@
 
 mod buckets;
 mod patches;
+mod read_back;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -95,6 +96,12 @@ fn backup(number: u64, disk: &Disk) -> Backup {
         written_bytes: 0,
         lists: String::new(),
     }
+}
+
+/// The same backup, as a policy with `--verify off` makes it.
+fn unread(mut backup: Backup) -> Backup {
+    backup.labels.insert(catalogue::UNVERIFIED_LABEL.to_owned(), "yes".to_owned());
+    backup
 }
 
 async fn saved(target: &Target, number: u64, disk: &Disk, former: Option<&Backup>) -> anyhow::Result<Backup> {

@@ -16,8 +16,8 @@ pub(super) const POSTGRES: &str = "/usr/lib/postgresql/15";
 
 /// What runs in the container: the server under pgbench's load of four clients, and a client that notes what was committed.
 /// Lock files of a killed server must go: after a restart of the container, their process id may belong to another process.
-const SERVE: &str = "export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg PGHOST=/tmp PGDATABASE=postgres; \
-    [ -f $PGDATA/PG_VERSION ] || initdb --auth=trust --encoding=UTF8 --locale=C >/tmp/initdb.log 2>&1; \
+pub(super) const SERVE: &str = "export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg PGHOST=/tmp PGDATABASE=postgres; \
+    [ -f $PGDATA/PG_VERSION ] || initdb $INITDB --auth=trust --encoding=UTF8 --locale=C >/tmp/initdb.log 2>&1; \
     rm -f $PGDATA/postmaster.pid /tmp/.s.PGSQL.5432.lock; \
     postgres -c listen_addresses= -c unix_socket_directories=/tmp -c max_wal_size=64MB -c checkpoint_timeout=30s \
     >>/tmp/server.log 2>&1 & \
@@ -32,7 +32,7 @@ pub(super) const SUMS: &str = "select (select sum(abalance) from pgbench_account
     (select count(*) from pgbench_history)";
 
 /// Opens a copy of the database, has it look at all its tables and indexes, and says what is in it.
-const EXAMINE: &str = "set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg PGHOST=/tmp PGDATABASE=postgres; \
+pub(super) const EXAMINE: &str = "set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg PGHOST=/tmp PGDATABASE=postgres; \
     rm -f $PGDATA/postmaster.pid; \
     pg_ctl -w -l /tmp/server.log -o '-c listen_addresses= -c unix_socket_directories=/tmp' start >/dev/null; \
     pg_amcheck --install-missing --heapallindexed postgres >&2; psql -qAtc \"$1\"; pg_ctl -m immediate stop >/dev/null";
@@ -84,7 +84,7 @@ fn mount_points(host: &Host) -> anyhow::Result<Vec<String>> {
 }
 
 /// Waits until ten transactions more are committed; how long that took.
-fn goes_on(site: &Site, timeout: u64) -> anyhow::Result<Duration> {
+pub(super) fn goes_on(site: &Site, timeout: u64) -> anyhow::Result<Duration> {
     let host = site.hosts.first().context("a site has hosts")?;
     let before = committed(host).map_or(0, |all| all.len());
     wait_until("the database commits", Duration::from_secs(timeout), || Ok(committed(host)?.len() > before + 10))

@@ -2,6 +2,7 @@
 //!
 //! Each story begins with nothing mapped and must leave nothing behind: no mount, no device, no record, no mapping.
 
+mod backups;
 mod checklist;
 mod crash;
 mod database;
@@ -89,6 +90,10 @@ pub const ALL: &[Story] = &[
     pool("last_writes_outlast_the_data_client", crash::the_last_writes_of_a_container_outlast_a_restart_of_its_client),
     pool("anonymous_volumes_are_pruned", usage::only_anonymous_volumes_without_a_container_on_any_host_are_pruned),
     pool("a_volume_grows_by_itself", usage::a_volume_grows_by_itself_up_to_its_maximum_size),
+    pool(
+        "an_application_is_put_back",
+        backups::a_policy_saves_what_a_container_has_written_and_one_command_puts_it_back,
+    ),
     short("import_keeps_all_that_a_volume_holds", import::a_local_volume_moves_in_with_all_that_it_holds),
     pool("import_writes_only_changes_at_last", import::the_last_pass_writes_only_what_has_changed),
     pool("import_is_repeated_after_a_kill", import::a_killed_import_is_repeated_and_no_container_gets_an_empty_volume),
@@ -118,6 +123,7 @@ pub const ALL: &[Story] = &[
     long("a_service_waits_for_its_plugin", swarm::a_service_waits_for_its_plugin),
     long("a_database_loses_no_transaction", database::a_database_loses_no_transaction),
     long("snapshots_of_a_database_open", database::every_snapshot_of_a_database_opens),
+    long("backups_of_a_database_start", backups::a_database_on_two_volumes_starts_from_every_scheduled_backup),
     long("a_database_survives_its_site", two_sites::a_database_survives_its_site),
     long("a_busy_database_keeps_its_objective", two_sites::a_busy_database_keeps_its_objective),
     long("ten_thousand_volumes_are_listed", many::ten_thousand_volumes_are_listed),

@@ -12,7 +12,7 @@ use crate::stories::checklist::sleeper;
 use crate::stories::walk::first;
 
 /// `scli protect` and the like, as on the host itself.
-fn scli(site: &Site, host: &Host, arguments: &[&str]) -> anyhow::Result<String> {
+pub(super) fn scli(site: &Site, host: &Host, arguments: &[&str]) -> anyhow::Result<String> {
     let client = host.home().join("run/sdc.sock");
     shell::run(site.scli_command(arguments)?.env("DOCKER_HOST", host.engine_socket()).env("ASHLAR_SDC_SOCKET", client))
 }

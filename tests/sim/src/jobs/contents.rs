@@ -1,12 +1,14 @@
 //! What each snapshot, clone, backup and restored volume must hold: its volume's content at one moment while it was taken (I18).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::epoch::Revision;
 use mdm_api::ids::VolumeId;
+use mdm_api::policy::policy_of_snapshot;
 
+use crate::backup_store::Image;
 use crate::check::snapshots::check_cut;
 use crate::history::{BLOCK, Cell, seen};
-use crate::host::sdc::task::Image;
 use crate::workload::everything;
 use crate::world::World;
 
@@ -24,6 +26,8 @@ pub(super) struct Contents {
     cuts: BTreeMap<VolumeId, Cut>,
     /// For each volume without load, the cut whose content it has.
     roots: BTreeMap<VolumeId, VolumeId>,
+    /// The snapshots that a policy has taken together.
+    moments: BTreeMap<Revision, BTreeSet<VolumeId>>,
     /// When the state was last looked at.
     observed: u64,
 }
@@ -38,9 +42,12 @@ impl Contents {
                 let cut =
                     self.cuts.entry(volume.id).or_insert(Cut { place: place as u8, begun: self.observed, done: None });
                 cut.done = cut.done.or(volume.cut.is_none().then_some(now));
-                self.roots.insert(volume.id, volume.id);
+                self.roots.entry(volume.id).or_insert(volume.id);
+                if policy_of_snapshot(volume).is_some() {
+                    self.moments.entry(origin.taken).or_default().insert(volume.id);
+                }
             } else if let Some(root) = self.roots.get(&origin.volume).copied() {
-                self.roots.insert(volume.id, root);
+                self.roots.entry(volume.id).or_insert(root);
             }
         }
         self.observed = now;
@@ -66,6 +73,11 @@ impl Contents {
             if *found.entry(root).or_insert_with(|| cells.clone()) != cells {
                 return Err(format!("{id} differs from another copy or the backup of {root}"));
             }
+        }
+        // I64: the volumes of a set show one moment together.
+        for set in world.core.backup_store.sets.values().chain(self.moments.values()) {
+            let cells = Vec::from_iter(set.iter().filter_map(|id| found.get(id)).flatten().copied());
+            check_cut(&world.core.history, &cells).map_err(|text| format!("I64: the set {set:?}: {text}"))?;
         }
         for (root, cells) in found {
             let cut = self.cut(root)?;

@@ -5,10 +5,11 @@
 mod contents;
 mod coverage;
 mod faults;
+mod sets;
 
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{JobId, VolumeId};
+use mdm_api::ids::{JobId, VolumeId, VtreeId};
 use mdm_api::job::{JobKind, JobOrder, JobState, JobView};
 use mdm_api::model::Volume;
 use mdm_api::policy::{PolicyChange, PolicySettings, policy_of_snapshot};
@@ -16,6 +17,7 @@ use mdm_core::jobs::{Runners, find_view};
 
 use self::contents::Contents;
 pub use self::coverage::{Coverage, JobFault, Stage};
+use crate::backup_store::Trouble;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster;
 use crate::host::Host;
@@ -57,8 +59,8 @@ pub fn run(seed: u64, prints: bool) -> Outcome {
     };
     play(World::new(seed, plan, Trace::new(prints)), |world, outcome| {
         let rng = world.core.rng.fork();
-        let (contents, returns, remapped) = Default::default();
-        Scenario { world, outcome, rng, contents, returns, remapped, names: 0 }.play()
+        let (contents, returns, remapped, replaced) = Default::default();
+        Scenario { world, outcome, rng, contents, returns, remapped, replaced, names: 0 }.play()
     })
 }
 
@@ -71,6 +73,8 @@ struct Scenario<'a> {
     returns: Vec<(Time, NodeId)>,
     /// Volumes that were unmapped, and are to be mapped to another host.
     remapped: Vec<VolumeId>,
+    /// The volumes that a restore is replacing, each with the V-Tree that it had before.
+    replaced: Vec<(VolumeId, VtreeId)>,
     /// Counts the names given out.
     names: u64,
 }
@@ -122,7 +126,7 @@ impl Scenario<'_> {
     /// Some seeds have a snapshot policy, and some a backup policy.
     fn add_policies(&mut self) -> Result<Vec<&'static str>, String> {
         let mut names = Vec::new();
-        for (name, store, keep) in [("snapshots", None, &KEEP[..]), ("backups", Some(STORE.to_owned()), &KEEP[..1])] {
+        for (name, store, keep) in [("snapshots", None, &KEEP[..]), ("backups", Some(STORE.to_owned()), &[1][..])] {
             if self.rng.one_in(4) {
                 let mut settings = PolicySettings::default();
                 (settings.every_s, settings.keep, settings.store) = (EVERY_S, keep.to_vec(), store);
@@ -137,7 +141,12 @@ impl Scenario<'_> {
     fn draw_order(&mut self) -> Result<JobOrder, String> {
         let volume = *self.rng.pick(&self.world.core.directory.volumes);
         let backups = Vec::from_iter(self.world.core.backup_store.backups.keys().copied());
-        Ok(match self.rng.below(8) {
+        Ok(match self.rng.below(11) {
+            8 if !backups.is_empty() => self.replacement(&backups)?,
+            8.. => {
+                let volumes = self.world.core.directory.volumes.iter().map(id_ref).collect();
+                JobOrder::BackupSet { volumes, store: STORE.to_owned(), keep: None, is_new_store: false }
+            }
             0..3 => {
                 if self.rng.one_in(2) {
                     self.snapshot(volume, false)?;
@@ -171,11 +180,19 @@ impl Scenario<'_> {
             self.fail_backup(start())?;
         }
         let id = JobId(cluster::object(self.command(start())?)?);
+        let faults_before = self.outcome.fault_count;
         let is_cancelled = self.disturb(id)?;
-        self.wait("the job does not end", |scenario| scenario.job(id).is_some_and(|job| job.ended_s.is_some()))?;
+        self.wait("the job does not end", |scenario| scenario.has_set_ended(id))?;
         self.heal()?;
         let job = self.job(id).ok_or("the job is forgotten")?;
         let expected = if is_cancelled { JobState::Cancelled } else { JobState::Done };
+        // A snapshot of several volumes holds their writes, so it is tried only three times.
+        let has_given_up = job.set.is_some()
+            && job.detail.starts_with("no snapshot was taken")
+            && self.outcome.fault_count - faults_before == 3;
+        if has_given_up {
+            return self.dismiss_set(&job);
+        }
         if job.state != expected {
             return Err(self.world.wrong(&format!("the job should be {}: {job:?}", expected.word())));
         }
@@ -201,7 +218,8 @@ impl Scenario<'_> {
                     && copies.all(|copy| (copy.vtree, copy.pool) == (volume.vtree, volume.pool))
                     && (job.kind == JobKind::Flatten || (self.pool_of(volume.id)? == job.target) == is_done)
             }
-            JobOrder::Backup { .. } => {
+            JobOrder::RestoreSet(order) => return self.check_replacement(order, is_done),
+            JobOrder::Backup { .. } | JobOrder::BackupSet { .. } => {
                 let id = job.backup.as_ref().and_then(|id| id.parse().ok());
                 id.is_some_and(|id| self.world.core.backup_store.backups.contains_key(&id)) == is_done
             }
@@ -215,11 +233,11 @@ impl Scenario<'_> {
 
     /// A backup to a full store fails with an alert. The same command then continues it, which ends the alert.
     fn fail_backup(&mut self, start: Admin) -> Result<(), String> {
-        self.world.core.backup_store.is_full = true;
+        self.world.core.backup_store.trouble = Some(Trouble::Full);
         let id = JobId(cluster::object(self.command(start)?)?);
         // A policy's job may have continued it already.
         self.wait("a failed job raises no alert", |own| own.has_alert("job_failed") || own.has_alert("policy_failed"))?;
-        self.world.core.backup_store.is_full = false;
+        self.world.core.backup_store.trouble = None;
         self.wait("the job does not end", |scenario| scenario.job(id).is_some_and(|job| job.ended_s.is_some()))
     }
 
@@ -232,11 +250,18 @@ impl Scenario<'_> {
                 policies.iter().any(|own| own.policy.name == *name && own.pending == 0)
             };
             self.wait("a policy's run does not end", is_idle)?;
+            if *name == "backups" {
+                self.trouble_backups(is_idle)?;
+            }
             self.command(change(PolicyChange::Run))?;
             self.meet_policy()?;
             self.wait("a policy's run does not end", is_idle)?;
             self.command(change(PolicyChange::Pause))?;
             self.wait("a policy's run does not end", is_idle)?;
+        }
+        let (kept, volumes) = (self.world.core.backup_store.kept_count(), self.world.core.directory.volumes.len());
+        if policies.contains(&"backups") && kept != volumes {
+            return Err(format!("the policy has kept {kept} backups of {volumes} volumes"));
         }
         let (state, now) = (self.world.state().ok_or("nobody has the state")?, self.world.core.now);
         // Clocks that differ by hours make the time jump when the leader changes.
@@ -343,6 +368,8 @@ impl Scenario<'_> {
         self.world.run_for(time);
         self.contents.observe(self.world);
         self.return_hosts();
+        self.check_replaced_together()?;
+        self.world.core.backup_store.check_retention()?;
         self.world.core.watch.failure.as_ref().map_or(Ok(()), |(_, failure)| Err(failure.clone()))
     }
 }

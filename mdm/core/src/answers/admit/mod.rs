@@ -29,6 +29,7 @@ mod full_form;
 mod jobs;
 mod journals;
 mod removal;
+pub(crate) mod restores;
 mod texts;
 mod volume_coding;
 
@@ -85,6 +86,7 @@ pub fn admit(
         project.map_or(Ok(()), |project| crate::replicated::projects::check_command(state, project, &command))?;
         crate::observed::replicators::admit(state, observed, now, &command)?;
     }
+    let command = if state.remembers(request_id) { command } else { restores::admit(state, observed, command)? };
     let command = person(state, &leader.connected(now), now_s, command)?;
     let command = growth(state, saved_bytes, command)?;
     command.footprint().stopped_server.map_or(Ok(()), |sds| leader.check_stop(now, sds))?;

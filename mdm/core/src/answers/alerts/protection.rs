@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use mdm_api::command::{Alert, Severity};
+use mdm_api::model::Volume;
 use mdm_api::policy::Policy;
 use mdm_api::text::span;
 
 use super::{LeaderView, alert};
-use crate::answers::protection::{Missing, age_limit_s, overdue, without_policy};
+use crate::answers::protection::{Missing, age_limit_s, lost_backups, overdue, without_policy};
 use crate::replicated::names::named;
 use crate::replicated::state::State;
 
@@ -17,7 +18,16 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
         missing.entry(policy).or_default().push(&volume.name);
     }
     let missing = missing.into_iter().map(|(policy, volumes)| policy_missing(policy, &named(volumes)));
-    state.backup_policies().filter_map(|policy| backup_overdue(state, policy, view.time_s)).chain(missing).collect()
+    let lost = lost_backups(state).into_iter().map(|(store, volumes)| backup_lost(store, &volumes));
+    let overdue = state.backup_policies().filter_map(|policy| backup_overdue(state, policy, view.time_s));
+    overdue.chain(lost).chain(missing).collect()
+}
+
+fn backup_lost(store: &str, volumes: &[&Volume]) -> Alert {
+    let names = named(volumes.iter().map(|volume| &volume.name));
+    let message = format!("The newest backups of the volumes {names} in this store are damaged or were removed");
+    let remedy = "back these volumes up again, with `scli policy run` or `scli backup add`";
+    alert(Severity::Warning, "backup_lost", format!("backup store {store}"), message, remedy)
 }
 
 fn backup_overdue(state: &State, policy: &Policy, now_s: u64) -> Option<Alert> {
@@ -43,14 +53,14 @@ fn policy_missing(policy: Missing<'_>, volumes: &str) -> Alert {
         Missing::Inherited(name) => (
             format!("restored volumes of policy {name}"),
             format!(
-                "The volumes {volumes} had this policy when they were backed up, but it does not exist in this system"
+                "The volumes {volumes} had this policy when they were backed up or cloned, but it does not exist in this system"
             ),
             "add it with `scli policy add`, or remove their label backup.policies with `scli volume label`",
         ),
         Missing::NotAttached(name) => (
             format!("restored volumes of policy {name}"),
             format!(
-                "The volumes {volumes} lack this policy. The volumes that they were restored from had it, and are gone"
+                "The volumes {volumes} lack this policy. The volumes that they were restored or cloned from had it, and are gone"
             ),
             "give them the names of their originals, or run `scli policy attach`. If they need no policy, remove their \
              label backup.policies with `scli volume label`",

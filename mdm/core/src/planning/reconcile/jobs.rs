@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{JobId, VolumeId};
 
+use super::catalogues;
 use super::policies::Schedule;
 use crate::observed::Observed;
 use crate::observed::runners::Next;
@@ -63,8 +64,14 @@ impl JobReconciler {
             }
             plans.push((job, next));
         }
-        commands.extend(self.schedule.propose(&mut planner, observed, now_s));
+        let (step, syncs) = self.schedule.propose(&planner, now_s);
+        commands.extend(step);
+        for (policy, wanted) in syncs {
+            observed.runners.syncs.ask(policy, wanted, now);
+        }
+        observed.runners.syncs.forget_removed_policies(state);
         observed.runners.set_plans(state, plans, now);
+        commands.extend(catalogues::propose(state, observed));
         commands.into_iter().map(Command::Leader).collect()
     }
 }

@@ -7,7 +7,9 @@
 pub mod active;
 pub mod appoint;
 pub mod balance;
+mod batches;
 pub mod branches;
+mod catalogues;
 pub mod comparison;
 pub mod copies;
 pub mod drop;

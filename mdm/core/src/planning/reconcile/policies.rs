@@ -1,30 +1,30 @@
-//! Policies: starts the runs that are due, and works through their queues a few volumes at a time.
+//! Policies: starts the runs that are due, and works through their queues one [batch](super::batches) at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mdm_api::command::{NewSnapshot, ObjectRef};
-use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{PolicyId, StoragePoolId, VolumeId};
-use mdm_api::model::{LOCK_LABEL, Volume};
-use mdm_api::policy::{POLICY_SNAPSHOT_LABEL, Policy};
+use mdm_api::epoch::Nanos;
+use mdm_api::feature::Feature;
+use mdm_api::ids::{PolicyId, VolumeId};
+use mdm_api::model::LOCK_LABEL;
+use mdm_api::policy::{POLICY_SNAPSHOT_LABEL, Policy, SNAPSHOT_UNSYNCED_LABEL};
 
-use crate::observed::Observed;
-use crate::observed::groups::pool_through;
-use crate::observed::runners::Next;
+use super::batches::{Batch, runner_for};
+use crate::observed::syncs::SyncKey;
 use crate::planning::jobs::Planner;
 use crate::replicated::command::LeaderCommand;
-use crate::replicated::jobs::Job;
-use crate::replicated::policies::{PolicyAction, PolicyRecord, UNPLANNED, lock_s, longest_interval_s, next_run_after};
+use crate::replicated::policies::{
+    PlannedSet, PolicyAction, PolicyRecord, UNPLANNED, lock_s, longest_interval_s, next_run_after,
+};
 use crate::replicated::state::State;
 
-/// Snapshots of one pool that are taken at one moment. Their writes wait for the same heartbeat.
-const SNAPSHOTS_MAX: usize = 32;
-/// Volumes in one other step.
+/// Volumes in one step that takes no snapshots.
 const VOLUMES_MAX: usize = 256;
-/// A policy gives no more jobs to a client that has so many. The rest of its places are for commands.
-const JOBS_PER_RUNNER_MAX: usize = 2;
 /// A volume that has waited so long for a runner counts as failed, in seconds.
 const BLOCKED_S: u64 = 30;
+
+/// For each policy that was looked at, the syncs that it waits for.
+pub(super) type WantedSyncs = Vec<(PolicyId, Vec<SyncKey>)>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
@@ -36,21 +36,20 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// At most one step, of each policy in turn. Several steps could make one tick long.
-    pub(super) fn propose(
-        &mut self,
-        planner: &mut Planner<'_>,
-        observed: &Observed,
-        now_s: u64,
-    ) -> Option<LeaderCommand> {
-        let state = planner.state;
+    pub(super) fn propose(&mut self, planner: &Planner<'_>, now_s: u64) -> (Option<LeaderCommand>, WantedSyncs) {
+        let (state, mut syncs) = (planner.state, WantedSyncs::new());
         self.begun_at.retain(|policy, _| state.policies.contains_key(policy));
         let (earlier, later): (Vec<_>, Vec<_>) = state.policies.values().partition(|own| own.policy.id <= self.last);
-        later.into_iter().chain(earlier).find_map(|record| {
+        let step = later.into_iter().chain(earlier).find_map(|record| {
+            let mut wanted = Vec::new();
             let action =
-                self.begin(record, planner.now, now_s).or_else(|| next_step(planner, observed, record, now_s))?;
+                self.begin(record, planner.now, now_s).or_else(|| next_step(planner, record, now_s, &mut wanted));
+            syncs.push((record.policy.id, wanted));
+            let action = action?;
             self.last = record.policy.id;
             Some(LeaderCommand::StepPolicy { policy: record.policy.id, version: record.version, action })
-        })
+        });
+        (step, syncs)
     }
 
     fn begin(&mut self, record: &PolicyRecord, now: Nanos, now_s: u64) -> Option<PolicyAction> {
@@ -74,11 +73,12 @@ impl Schedule {
     }
 }
 
+/// `wanted` gets the syncs that the step waits for.
 fn next_step(
-    planner: &mut Planner<'_>,
-    observed: &Observed,
+    planner: &Planner<'_>,
     record: &PolicyRecord,
     now_s: u64,
+    wanted: &mut Vec<SyncKey>,
 ) -> Option<PolicyAction> {
     let (state, policy) = (planner.state, &record.policy);
     let is_decided = |snapshot: &VolumeId| state.volumes.get(snapshot).is_none_or(|snapshot| snapshot.cut.is_none());
@@ -97,19 +97,49 @@ fn next_step(
         return Some(PolicyAction::Skip(gone));
     }
     queued().next()?;
-    let moved = state.active_jobs().flat_map(|job| job.parts()).map(|part| part.volume);
-    let is_in_the_way = |job: &&Job| {
-        let (store, stuck_at) = (policy.settings.store.as_deref(), planner.runners.stuck_at(job, planner.now));
-        store.is_some() && (stuck_at.is_none() || stuck_at == store)
-    };
-    let backed_up = state.active_jobs().filter(is_in_the_way).map(|job| job.volume);
-    let busy: BTreeSet<VolumeId> = moved.chain(backed_up).collect();
-    let ready = record.queue.iter().filter_map(|queued| Some((covered(&queued.volume)?, queued.is_retry)));
-    let ready = ready.filter(|(volume, _)| volume.cut.is_none() && !busy.contains(&volume.id));
-    match &policy.settings.store {
-        Some(store) => backup(planner, record, store, ready.map(|(volume, _)| volume.id), now_s),
-        None => snapshots(state, observed, record, ready, now_s),
+    let Batch { mut sets, mut blocked } = Batch::plan(planner, record);
+    let has_waited = policy.last_run_s.is_some_and(|last_s| last_s.abs_diff(now_s) >= BLOCKED_S)
+        && !planner.runners.is_new(planner.now);
+    if sets.is_empty() {
+        blocked.retain(|(volume, reason)| has_waited && record.failed.get(volume) != Some(reason));
+        blocked.truncate(VOLUMES_MAX);
+        return (!blocked.is_empty()).then_some(PolicyAction::Block(blocked));
     }
+    match &policy.settings.store {
+        // Managers of release 0.5.0 know only the backup of one volume.
+        Some(store) if !state.follows(Feature::BackupSets) => {
+            let mut volumes = sets.iter().flat_map(|set| &set.volumes).copied();
+            volumes.find_map(|volume| {
+                Some(PolicyAction::Backup { volume, runner: runner_for(planner, volume, store).ok()? })
+            })
+        }
+        _ if !are_synced(planner, policy.id, &mut sets, wanted) => None,
+        Some(_) => Some(PolicyAction::BackUpSets(sets)),
+        None => {
+            Some(PolicyAction::Snapshot(sets.iter().flat_map(|set| snapshots(state, policy, set, now_s)).collect()))
+        }
+    }
+}
+
+/// True if every sync of the volumes has ended or has taken too long. The sets then say which have failed. Until then, `wanted` has all.
+fn are_synced(planner: &Planner<'_>, policy: PolicyId, sets: &mut [PlannedSet], wanted: &mut Vec<SyncKey>) -> bool {
+    let (state, runners, now, mut is_waiting) = (planner.state, planner.runners, planner.now, false);
+    for set in sets {
+        for volume in &set.volumes {
+            let mut has_failed = false;
+            for sdc in state.writers_of(&state.volumes[volume]) {
+                let may_sync = !state.is_nvme_host(sdc) && runners.may_sync(sdc, now);
+                let result = runners.syncs.result(policy, (sdc, *volume), now).or((!may_sync).then_some(false));
+                wanted.extend((may_sync || result == Some(true)).then_some((sdc, *volume)));
+                (is_waiting, has_failed) = (is_waiting || result.is_none(), has_failed || result == Some(false));
+            }
+            set.unsynced.extend(has_failed.then_some(*volume));
+        }
+    }
+    if !is_waiting {
+        wanted.clear();
+    }
+    !is_waiting
 }
 
 fn kept_by_date(state: &State, policy: &Policy, volume: VolumeId) -> Vec<VolumeId> {
@@ -119,57 +149,19 @@ fn kept_by_date(state: &State, policy: &Policy, volume: VolumeId) -> Vec<VolumeI
     snapshots.into_iter().zip(kept).filter_map(|((_, id), is_kept)| is_kept.then_some(id)).collect()
 }
 
-fn snapshots<'a>(
-    state: &State,
-    observed: &Observed,
-    record: &PolicyRecord,
-    mut ready: impl Iterator<Item = (&'a Volume, bool)>,
-    now_s: u64,
-) -> Option<PolicyAction> {
-    // A pool that cannot confirm a snapshot delays no other pool, and its writes are not held.
-    let taking = record.taking.keys().filter_map(|snapshot| state.volumes.get(snapshot));
-    let mut is_open: BTreeMap<StoragePoolId, bool> = taking.map(|snapshot| (snapshot.pool, false)).collect();
-    let (first, is_retry) = ready.find(|(volume, _)| {
-        *is_open.entry(volume.pool).or_insert_with(|| pool_through(state, observed, volume.pool) > Revision(0))
-    })?;
-    let others = ready.filter(|(other, is_retry)| other.pool == first.pool && !is_retry).map(|(other, _)| other.id);
-    let batch = [first.id].into_iter().chain(others).take(if is_retry { 1 } else { SNAPSHOTS_MAX });
-    let Policy { id, settings, .. } = &record.policy;
-    let snapshot = |volume: VolumeId| {
-        let number = state.policy_snapshots(*id, volume).first().map_or(0, |(newest, _)| newest.saturating_add(1));
-        let mut labels = BTreeMap::from([(POLICY_SNAPSHOT_LABEL.to_owned(), format!("{id}/{number}"))]);
-        if settings.is_locked {
-            labels.insert(LOCK_LABEL.to_owned(), format!("+{}", lock_s(&record.policy, number, now_s)));
+/// The snapshots of a set get one number, so that each level of retention keeps the same moments of all its volumes.
+fn snapshots(state: &State, policy: &Policy, set: &PlannedSet, now_s: u64) -> Vec<NewSnapshot> {
+    let newest = set.volumes.iter().filter_map(|volume| Some(state.policy_snapshots(policy.id, *volume).first()?.0));
+    let number = newest.max().map_or(0, |newest| newest.saturating_add(1));
+    let snapshot = |volume: &VolumeId| {
+        let mut labels = BTreeMap::from([(POLICY_SNAPSHOT_LABEL.to_owned(), format!("{}/{number}", policy.id))]);
+        if policy.settings.is_locked {
+            labels.insert(LOCK_LABEL.to_owned(), format!("+{}", lock_s(policy, number, now_s)));
+        }
+        if set.unsynced.contains(volume) {
+            labels.insert(SNAPSHOT_UNSYNCED_LABEL.to_owned(), "yes".to_owned());
         }
         NewSnapshot { volume: ObjectRef(volume.to_string()), name: String::new(), labels }
     };
-    Some(PolicyAction::Snapshot(batch.map(snapshot).collect()))
-}
-
-/// A job starts only when a runner is free, so its snapshot is fresh, and a thousand volumes need only a few jobs.
-fn backup(
-    planner: &mut Planner<'_>,
-    record: &PolicyRecord,
-    store: &str,
-    ready: impl Iterator<Item = VolumeId>,
-    now_s: u64,
-) -> Option<PolicyAction> {
-    let has_waited = record.policy.last_run_s.is_some_and(|last_s| last_s.abs_diff(now_s) >= BLOCKED_S)
-        && !planner.runners.is_new(planner.now);
-    let (mut blocked, mut choices) = (Vec::new(), BTreeMap::new());
-    for volume in ready {
-        let candidates = planner.allowed(planner.state.users_of(volume), None);
-        let choice = choices.entry((candidates, planner.key_of(volume)));
-        match choice
-            .or_insert_with_key(|(candidates, key)| planner.choose(candidates, Some(store), *key, JOBS_PER_RUNNER_MAX))
-        {
-            Ok(runner) => return Some(PolicyAction::Backup { volume, runner: *runner }),
-            Err(Next::Blocked { reason, remedy }) if has_waited && blocked.len() < VOLUMES_MAX => {
-                let reason = format!("{reason}: {remedy}");
-                blocked.extend((record.failed.get(&volume) != Some(&reason)).then_some((volume, reason)));
-            }
-            Err(_) => {}
-        }
-    }
-    (!blocked.is_empty()).then_some(PolicyAction::Block(blocked))
+    set.volumes.iter().map(snapshot).collect()
 }

@@ -1,21 +1,35 @@
-//! A restored volume gets the policies that its original had by name, as soon as it has the original's name.
+//! A restored volume or a clone gets the policies that its original had, as soon as it has the original's name. A restored volume
+//! then also gets the original's name in Docker.
 //!
-//! Until then, two labels remember both. A copy that is restored only to get a file back therefore gets no backups.
+//! Until then, labels remember all this. A copy that is restored only to get a file back therefore gets no backups.
 
 use std::collections::BTreeMap;
 
+use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
 use mdm_api::limits::LABEL_VALUE_BYTES_MAX;
-use mdm_api::policy::{ATTACHED_POLICIES_LABEL, ORIGINAL_NAME_LABEL, POLICY_BACKUP_LABEL, awaited_policies};
+use mdm_api::model::{DOCKER_NAME_LABEL, Volume};
+use mdm_api::policy::{
+    ATTACHED_POLICIES_LABEL, ORIGINAL_DOCKER_NAME_LABEL, ORIGINAL_NAME_LABEL, POLICY_BACKUP_LABEL, Policy,
+    awaited_policies,
+};
+use mdm_api::project::BACKUP_PROJECT_LABEL;
 
+use super::refuse;
+use super::replication::cuts::may_meet;
+use super::trash::check_docker_name;
 use crate::replicated::state::State;
 
 impl State {
     /// The label with which a backup records the policies that have this volume by name. It has as many as fit.
     pub(crate) fn attached_policies_label(&self, volume: VolumeId) -> Option<(String, String)> {
+        self.policies_label(|policy| policy.attached.contains(&volume))
+    }
+
+    fn policies_label(&self, is_meant: impl Fn(&Policy) -> bool) -> Option<(String, String)> {
         let policies = self.policies.values().map(|record| &record.policy);
-        let mut names = Vec::from_iter(policies.filter(|policy| policy.attached.contains(&volume)));
+        let mut names = Vec::from_iter(policies.filter(|policy| is_meant(policy)));
         names.sort_by_key(|policy| policy.settings.store.is_none());
         let mut bytes = 0;
         let fitting = names.into_iter().map(|policy| policy.name.as_str()).take_while(|name| {
@@ -26,8 +40,33 @@ impl State {
         (!names.is_empty()).then(|| (ATTACHED_POLICIES_LABEL.to_owned(), names))
     }
 
-    /// The two labels for a volume that is restored from the backup with this id and these labels.
+    /// Lets the labels of a new clone remember the policies of the volume that it descends from.
+    pub(super) fn bequeath_policies(&self, source: &Volume, labels: &mut BTreeMap<String, String>) {
+        let source_of = |copy: &&Volume| self.volumes.get(&copy.snapshot_origin()?.volume);
+        let original = std::iter::successors(Some(source), source_of).last();
+        let Some(original) = original.filter(|own| own.needs_protection() && self.follows(Feature::BackupSets)) else {
+            return;
+        };
+        let has_original = |policy: &Policy| policy.attached.contains(&original.id) || policy.is_named_by(original);
+        if let Some(policies) = self.policies_label(has_original) {
+            labels.extend([(ORIGINAL_NAME_LABEL.to_owned(), original.name.clone()), policies]);
+        }
+    }
+
+    /// The labels that remember the original of a volume that is restored from the backup with this id and these labels.
     pub(super) fn heritage(&self, backup: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> {
+        let mut heritage = self.policy_heritage(backup, labels);
+        let names = backup.rsplit_once('/').zip(labels.get(DOCKER_NAME_LABEL));
+        if let Some(((name, _), in_docker)) = names.filter(|_| self.follows(Feature::BackupSets))
+            && name.len().max(in_docker.len()) <= LABEL_VALUE_BYTES_MAX
+        {
+            heritage.push((ORIGINAL_NAME_LABEL.to_owned(), name.to_owned()));
+            heritage.push((ORIGINAL_DOCKER_NAME_LABEL.to_owned(), in_docker.clone()));
+        }
+        heritage
+    }
+
+    fn policy_heritage(&self, backup: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> {
         // Backups of release 0.4.0 name only the id of their volume.
         let of_volume = || {
             let (_, volume) = labels.get(POLICY_BACKUP_LABEL)?.split_once('/')?;
@@ -45,6 +84,62 @@ impl State {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// The name in Docker that a volume with these labels gets together with this name.
+    fn awaited_docker_name<'a>(&self, labels: &'a BTreeMap<String, String>, name: &str) -> Option<&'a String> {
+        let has_name = labels.get(ORIGINAL_NAME_LABEL).is_some_and(|original| original == name);
+        labels.get(ORIGINAL_DOCKER_NAME_LABEL).filter(|_| has_name && self.follows(Feature::BackupSets))
+    }
+
+    /// Refuses to give a restored volume the name of its original, if its name in Docker cannot follow.
+    pub(super) fn check_original_name(
+        &self,
+        volume: &Volume,
+        labels: &BTreeMap<String, String>,
+        name: &str,
+    ) -> Result<(), CommandError> {
+        let Some(in_docker) = self.awaited_docker_name(labels, name) else { return Ok(()) };
+        let project = labels.get(BACKUP_PROJECT_LABEL).or(volume.project.as_ref()).map(String::as_str);
+        let holder = self.label_owner(DOCKER_NAME_LABEL, in_docker, project).filter(|other| other.id != volume.id);
+        let is_in_use = |own: &&Volume| self.users_of(own.id).next().is_some();
+        if let Some(used) = holder.into_iter().chain([volume]).find(is_in_use) {
+            let message = format!("Volume '{}' is in use, so its name in Docker cannot change", used.name);
+            return refuse(ErrorCode::VolumeNameInUse, message, "stop its containers first");
+        }
+        self.check_name_label(DOCKER_NAME_LABEL, in_docker, project)?;
+        let Some(holder) = holder else { return Ok(()) };
+        let is_taken = self.label_owner(DOCKER_NAME_LABEL, &holder.name, holder.project.as_deref()).is_some();
+        if is_taken || holder.replica.is_some() || check_docker_name(&holder.name).is_err() {
+            let message = format!("Volume '{}' is called '{in_docker}' in Docker", holder.name);
+            let remedy = "remove it, or change its label docker.name with `scli volume label`";
+            return refuse(ErrorCode::VolumeNameInUse, message, remedy);
+        }
+        Ok(())
+    }
+
+    /// The volume has got a name. If that is its original's, it takes the original's place. A renamed original that still has the
+    /// name in Docker gets its own name there.
+    pub(super) fn succeed_original(&mut self, id: VolumeId) {
+        let Some(volume) = self.volumes.get(&id) else { return };
+        if let Some(in_docker) = self.awaited_docker_name(&volume.labels, &volume.name).cloned() {
+            let is_holder = |other: &&Volume| {
+                !other.removing
+                    && other.labels.get(DOCKER_NAME_LABEL) == Some(&in_docker)
+                    && may_meet(volume.project.as_deref(), other.project.as_deref())
+            };
+            for holder in Vec::from_iter(self.volumes.values().filter(is_holder).map(|other| other.id)) {
+                self.change_volume(holder, |own| _ = own.labels.insert(DOCKER_NAME_LABEL.to_owned(), own.name.clone()));
+            }
+            self.change_volume(id, |volume| {
+                volume.labels.insert(DOCKER_NAME_LABEL.to_owned(), in_docker);
+                volume.labels.remove(ORIGINAL_DOCKER_NAME_LABEL);
+                if !volume.labels.contains_key(ATTACHED_POLICIES_LABEL) {
+                    volume.labels.remove(ORIGINAL_NAME_LABEL);
+                }
+            });
+        }
+        self.inherit_policies(id);
     }
 
     /// Attaches the volume to the policies that it waits for. Its label keeps those that do not exist.

@@ -16,6 +16,7 @@ impl State {
             LeaderCommand::JournalsAdvanced(positions) => self.journals_advanced(positions),
             LeaderCommand::HostIpsLearned { host, ips } => self.host_ips_learned(*host, ips),
             LeaderCommand::AccountInUse(user) => self.account_in_use(*user),
+            LeaderCommand::BackupsFound { store, revision, volumes } => self.backups_found(store, *revision, volumes),
             LeaderCommand::PgsActive(groups) => self.pgs_active(groups),
             LeaderCommand::FencesDone(fences) => self.fences_done(fences),
             LeaderCommand::VolumesDropped(volumes) => self.volumes_dropped(volumes),

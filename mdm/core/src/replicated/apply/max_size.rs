@@ -20,7 +20,7 @@ impl State {
             let resize = AdminCommand::ResizeVolume { volume: ObjectRef(volume.id.to_string()), size_bytes };
             check_quota(self, project, &resize.footprint())?;
         }
-        self.check_room(volume.pool, Some(volume.id), size_bytes)
+        self.check_room(volume.pool, Some(volume.id), &[size_bytes])
     }
 
     /// An event says so. The state stores its text.

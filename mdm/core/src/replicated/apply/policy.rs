@@ -177,6 +177,7 @@ impl State {
                     }
                 }
             }
+            PolicyAction::BackUpSets(sets) => self.start_policy_sets(&mut record, sets, at_s),
             PolicyAction::Block(blocked) => {
                 blocked.iter().for_each(|(volume, why)| record.fail(*volume, why.clone(), at_s))
             }
@@ -209,15 +210,27 @@ impl State {
     }
 
     fn take_policy_snapshots(&mut self, record: &mut PolicyRecord, snapshots: &[NewSnapshot], at_s: u64) {
-        let sources: Vec<VolumeId> = snapshots.iter().filter_map(|snapshot| snapshot.volume.0.parse().ok()).collect();
+        let mut sources: Vec<VolumeId> =
+            snapshots.iter().filter_map(|snapshot| snapshot.volume.0.parse().ok()).collect();
         let is_busy =
             |id: &VolumeId| self.move_of(*id).is_some() || self.volumes.get(id).is_none_or(|own| own.cut.is_some());
         // A user's command came first. The leader plans again.
         if sources.iter().any(is_busy) {
             return;
         }
-        let batch: Vec<Queued> = record.queue.extract_if(.., |queued| sources.contains(&queued.volume)).collect();
-        match self.add_snapshots(Actor::Policy, snapshots, false, !record.policy.settings.is_writable, at_s) {
+        let mut batch: Vec<Queued> = record.queue.extract_if(.., |queued| sources.contains(&queued.volume)).collect();
+        let mut snapshots = snapshots.to_vec();
+        // An application must not fail for ever because of one volume.
+        for at in (0..sources.len()).rev().filter(|_| self.follows(Feature::BackupSets)) {
+            let Err(error) = self.check_snapshot(Actor::Policy, &snapshots[at], at_s) else { continue };
+            if error.code != ErrorCode::Busy {
+                let volume = sources.remove(at);
+                snapshots.remove(at);
+                batch.retain(|queued| queued.volume != volume);
+                record.fail(volume, error.to_string(), at_s);
+            }
+        }
+        match self.add_snapshots(Actor::Policy, &snapshots, false, !record.policy.settings.is_writable, at_s) {
             Ok(CommandAnswer::Snapshots { volumes, .. }) => {
                 let queued = |source| batch.iter().find(|queued| queued.volume == source).copied();
                 let taken = volumes.into_iter().zip(sources);
@@ -232,7 +245,7 @@ impl State {
 }
 
 impl PolicyRecord {
-    fn retry(&mut self, queued: Queued, reason: &str, at_s: u64) {
+    pub(super) fn retry(&mut self, queued: Queued, reason: &str, at_s: u64) {
         if queued.is_retry {
             self.fail(queued.volume, reason.to_owned(), at_s);
         } else {

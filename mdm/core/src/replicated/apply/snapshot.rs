@@ -22,8 +22,9 @@ use mdm_api::model::{
     AccessMode, CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Mapping, Origin, SERIES_KEEP_LABEL,
     SERIES_LABEL, Volume,
 };
-use mdm_api::policy::CONTAINER_POLICY_LABELS;
-use mdm_api::policy::POLICY_SNAPSHOT_LABEL;
+use mdm_api::policy::{
+    CONTAINER_POLICY_LABELS, ORIGINAL_DOCKER_NAME_LABEL, POLICY_SNAPSHOT_LABEL, SNAPSHOT_UNSYNCED_LABEL,
+};
 use mdm_api::roles::Actor;
 
 use super::lock::lock;
@@ -74,14 +75,15 @@ impl State {
         let mut asked = Vec::new();
         let free = self.free_next_names(snapshots);
         for snapshot in snapshots {
-            let source = self.find_calm_volume(&snapshot.volume)?.clone();
-            self.check_step(actor, &source, Use::Snapshot, at_s)?;
-            snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
+            let source = self.find_source(actor, snapshot, at_s)?.clone();
             let mut labels = self.labels_of_copy(&source, &snapshot.labels);
             if is_clone && self.follows(Feature::ClonesWithoutPolicies) {
                 labels.retain(|key, _| {
                     !CONTAINER_POLICY_LABELS.contains(&key.as_str()) || snapshot.labels.contains_key(key)
                 });
+            }
+            if is_clone && actor == Actor::User {
+                self.bequeath_policies(&source, &mut labels);
             }
             self.check_label_counts(labels.keys().map(String::as_str))?;
             let (name, number) = match free.get(&source.id).filter(|(name, _)| !names.contains(name)) {
@@ -131,6 +133,21 @@ impl State {
         Ok(CommandAnswer::Snapshots { taken, volumes })
     }
 
+    fn find_source(&self, actor: Actor, snapshot: &NewSnapshot, at_s: u64) -> Result<&Volume, CommandError> {
+        let source = self.find_calm_volume(&snapshot.volume)?;
+        self.check_step(actor, source, Use::Snapshot, at_s)?;
+        snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
+        Ok(source)
+    }
+
+    /// Refuses a snapshot for a reason that lies in its own volume, so that others can be taken without it.
+    pub(super) fn check_snapshot(&self, actor: Actor, snapshot: &NewSnapshot, at_s: u64) -> Result<(), CommandError> {
+        let source = self.find_source(actor, snapshot, at_s)?;
+        self.check_label_counts(self.labels_of_copy(source, &snapshot.labels).keys().map(String::as_str))?;
+        check_depth(source)?;
+        self.check_snapshot_room(&[source])
+    }
+
     /// Gives a volume the content of a snapshot; without a volume the one that it was taken of.
     pub(super) fn restore_volume(
         &mut self,
@@ -156,7 +173,7 @@ impl State {
             let message = format!("'{}' is not a snapshot of the volume '{}'", from.name, volume.name);
             let is_flattened = from.origin.is_some_and(|origin| origin.volume == volume.id);
             let remedy = if is_flattened {
-                "a flatten or a move has separated the two: clone the snapshot, and use the clone"
+                "a flatten, a move or a restored backup has separated the two: clone the snapshot, and use the clone"
             } else {
                 "`scli snapshot list` shows them"
             };
@@ -381,7 +398,8 @@ impl State {
         let is_inherited = |key: &str| {
             !(OF_ONE_VOLUME.contains(&key)
                 || self.log_rules >= CSI_LABELS && CSI_IDENTITY_LABELS.contains(&key)
-                || self.log_rules >= JOBS && key == POLICY_SNAPSHOT_LABEL)
+                || self.log_rules >= JOBS && key == POLICY_SNAPSHOT_LABEL
+                || self.follows(Feature::BackupSets) && OF_ONE_COPY.contains(&key))
         };
         let own = source.labels.iter().filter(|(key, _)| is_inherited(key));
         let key = source.labels.get_key_value(KEY_LABEL);
@@ -409,6 +427,9 @@ fn numbered(volume: &str, number: u64) -> String {
 
 /// Labels that copies do not have from their volume.
 const OF_ONE_VOLUME: [&str; 4] = [DOCKER_NAME_LABEL, SERIES_LABEL, SERIES_KEEP_LABEL, LOCK_LABEL];
+
+/// The same since there are backup sets.
+const OF_ONE_COPY: [&str; 2] = [SNAPSHOT_UNSYNCED_LABEL, ORIGINAL_DOCKER_NAME_LABEL];
 
 /// Refuses to build on a volume that has too many ancestors.
 pub(super) fn check_depth(volume: &Volume) -> Result<(), CommandError> {

@@ -23,7 +23,7 @@ use crate::replicated::state::State;
 const OTHER_NAME: &str = "remove that volume first, or give this one another name with --name";
 
 /// Refuses a valid name of a volume that Docker could not use.
-fn check_docker_name(name: &str) -> Result<(), CommandError> {
+pub(super) fn check_docker_name(name: &str) -> Result<(), CommandError> {
     let is_valid = name.len() > 1 && name.as_bytes()[0].is_ascii_alphanumeric() && !name.contains(['=', '+', '/']);
     if is_valid {
         return Ok(());
@@ -45,23 +45,32 @@ impl State {
     }
 
     fn put_in_trash(&mut self, volume: &ObjectRef, context: &Context<'_>) -> CommandResult {
-        let mut volume = self.find_open_volume(volume)?.clone();
-        let id = volume.id;
-        self.check_removable(&volume, context.at_s)?;
-        if let Some(pool) = self.pools.get(&volume.pool).filter(|pool| pool.trash_keep_s() == 0) {
-            let message = format!("Storage pool '{}' has no trash", pool.name);
-            return refuse(ErrorCode::WrongState, message, "switch it on with `scli storage-pool set-trash`");
-        }
+        let volume = self.find_open_volume(volume)?;
+        self.check_removable(volume, context.at_s)?;
+        self.check_has_trash(volume)?;
         if volume.job.is_some() {
             let message = format!("'{}' is a temporary volume of a job", volume.name);
             return refuse(ErrorCode::WrongState, message, "remove it without --trash");
         }
+        let id = volume.id;
+        self.move_to_trash(id, context.account, context.at_s);
+        object(id.0)
+    }
+
+    pub(super) fn check_has_trash(&self, volume: &Volume) -> Result<(), CommandError> {
+        let Some(pool) = self.pools.get(&volume.pool).filter(|pool| pool.trash_keep_s() == 0) else { return Ok(()) };
+        let message = format!("Storage pool '{}' has no trash", pool.name);
+        refuse(ErrorCode::WrongState, message, "switch it on with `scli storage-pool set-trash`")
+    }
+
+    pub(super) fn move_to_trash(&mut self, id: VolumeId, account: &str, at_s: u64) {
+        let mut volume = self.volumes[&id].clone();
         let trashed = Trashed {
             name: replace(&mut volume.name, format!("trash-{id}")),
             labels: take(&mut volume.labels),
             is_thick: take(&mut volume.is_thick),
-            removed_s: context.at_s,
-            removed_by: context.account.to_owned(),
+            removed_s: at_s,
+            removed_by: account.to_owned(),
         };
         volume.extra.trashed = Some(Box::new(trashed));
         // The clone of a replication test leaves its group. The roles refuse all other parts of groups.
@@ -69,7 +78,6 @@ impl State {
         self.note_departure(id);
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));
-        object(id.0)
     }
 
     fn restore_from_trash(

@@ -43,7 +43,7 @@ impl State {
         if is_thick {
             self.check_reservation(pool, size_bytes, &[])?;
         }
-        self.check_room(pool, None, size_bytes)?;
+        self.check_room(pool, None, &[size_bytes])?;
         self.make_table(pool, &table);
         self.fix_copies(pool);
         let id = VolumeId(self.ids.allocate());
@@ -81,11 +81,12 @@ impl State {
         let id = volume.id;
         check_name(name)?;
         self.check_volume_name(name, Some(id))?;
+        self.check_original_name(volume, &volume.labels, name)?;
         if let Some(volume) = self.volumes.get_mut(&id) {
             volume.name = name.to_owned();
         }
         self.touch(MapKey::Volume(id));
-        self.inherit_policies(id);
+        self.succeed_original(id);
         object(id.0)
     }
 
@@ -142,7 +143,7 @@ impl State {
             if volume.is_thick {
                 self.check_reservation(pool, size_bytes - before, &[])?;
             }
-            self.check_room(pool, Some(id), size_bytes)?;
+            self.check_room(pool, Some(id), &[size_bytes])?;
             if let Some(volume) = self.volumes.get_mut(&id) {
                 volume.size_bytes = size_bytes;
             }
@@ -247,12 +248,12 @@ impl State {
         &self,
         pool: StoragePoolId,
         own: Option<VolumeId>,
-        size_bytes: u64,
+        sizes: &[u64],
     ) -> Result<(), CommandError> {
         let Some(record) = self.pools.get(&pool) else { return Ok(()) };
         let usable = raw_capacity(self, record);
         let mib = |bytes: u64| bytes >> 20;
-        if size_bytes > usable {
+        if let Some(&size_bytes) = sizes.iter().find(|size_bytes| **size_bytes > usable) {
             return refuse(
                 ErrorCode::VolumeTooLarge,
                 format!(
@@ -268,8 +269,9 @@ impl State {
         let is_copy = |volume: &Volume| volume.is_copy(|id| self.volumes.get(&id));
         let is_counted = |volume: &&Volume| volume.pool == pool && Some(volume.id) != own && !is_copy(volume);
         let volumes = self.volumes.listed().filter(is_counted);
-        let promised: u128 = volumes.map(|volume| u128::from(volume.size_bytes)).sum();
-        if promised + u128::from(size_bytes) > u128::from(usable) * u128::from(OVERCOMMIT_MAX) {
+        let promised: u128 =
+            volumes.map(|volume| &volume.size_bytes).chain(sizes).map(|bytes| u128::from(*bytes)).sum();
+        if promised > u128::from(usable) * u128::from(OVERCOMMIT_MAX) {
             return refuse(
                 ErrorCode::VolumeTooLarge,
                 format!("Storage pool '{}' would be overcommitted more than {OVERCOMMIT_MAX} times", record.name),
@@ -309,7 +311,7 @@ pub(super) fn check_label_count(count: usize) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn round_up(size_bytes: u64) -> Result<u64, CommandError> {
+pub(super) fn round_up(size_bytes: u64) -> Result<u64, CommandError> {
     if size_bytes == 0 {
         return refuse(ErrorCode::SizeIllegal, "The specified volume size is illegal: 0", "give at least 1 MiB");
     }

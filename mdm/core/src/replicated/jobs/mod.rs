@@ -11,12 +11,15 @@
 //! task changes nothing (I29).
 
 #[cfg(test)]
+mod replace_tests;
+#[cfg(test)]
 pub(crate) mod site;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use mdm_api::backup_set::BackupSet;
 use mdm_api::ids::{JobId, PolicyId, SdcId, VolumeId, VtreeId};
 use mdm_api::job::{JobKind, OLD_MOVE_LABEL};
 use mdm_api::model::{AccessMode, Volume};
@@ -139,6 +142,12 @@ pub(crate) struct Backup {
     pub(crate) notes: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_verified: bool,
+    /// The snapshots of all jobs with this set are taken at one moment (I64).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) set: Option<BackupSet>,
+    /// A host could not sync its file systems before the snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unsynced: bool,
 }
 
 /// The job's volume is the new one, which has a temporary name.
@@ -148,6 +157,27 @@ pub(crate) struct Restore {
     pub(crate) backup: String,
     /// The volume gets them when it is complete.
     pub(crate) labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) member: Option<RestoreMember>,
+}
+
+/// The restores of one order share their outcome, so all their volumes get their names in one step, or none does (I65).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoreMember {
+    /// The same in all of them.
+    pub(crate) set: String,
+    pub(crate) stage: RestoreStage,
+    /// The volume that had its name at the start, and is to get the restored data.
+    pub(crate) replaced: Option<VolumeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RestoreStage {
+    /// Only a data client can read the backup's labels. The choice of the next runner depends on the key that they name.
+    ReadsLabels,
+    Copies,
+    /// It waits for the others, without a runner.
+    IsCopied,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,6 +222,21 @@ impl Job {
             Details::Move(_) => None,
             Details::Backup(Backup { store, .. }) | Details::Restore(Restore { store, .. }) => Some(store),
         }
+    }
+
+    /// The id that it shares with the other jobs of its set.
+    pub(crate) fn set(&self) -> Option<&str> {
+        match &self.details {
+            Details::Move(_) => None,
+            Details::Backup(backup) => Some(&backup.set.as_ref()?.id),
+            Details::Restore(restore) => Some(&restore.member.as_ref()?.set),
+        }
+    }
+
+    /// How far it is, if it restores a volume of a set.
+    pub(crate) fn restore_stage(&self) -> Option<RestoreStage> {
+        let Details::Restore(restore) = &self.details else { return None };
+        Some(restore.member.as_ref()?.stage)
     }
 
     /// The volume of which it takes a snapshot for this purpose.
@@ -247,6 +292,12 @@ impl State {
         self.jobs.values().filter(|job| job.is_active())
     }
 
+    /// The other jobs of this one's set.
+    pub(crate) fn rest_of_set<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        let all = job.set().map(|_| self.jobs.values()).into_iter().flatten();
+        all.filter(|other| other.id != job.id && other.set() == job.set())
+    }
+
     /// The job that is moving the volume, and the volume's part in it.
     pub(crate) fn move_of(&self, volume: VolumeId) -> Option<(&Job, &Part)> {
         self.active_jobs().find_map(|job| Some((job, job.parts().iter().find(|part| part.volume == volume)?)))
@@ -257,6 +308,14 @@ impl State {
         let users = self.mappings_of(volume).filter(|mapping| mapping.job.is_none() && !mapping.revoked);
         // NVMe hosts run no jobs.
         users.map(|mapping| mapping.sdc).filter(|sdc| !self.is_nvme_host(*sdc))
+    }
+
+    /// The hosts that may have written to the volume's files: those of a share, or those to which users have mapped it.
+    pub(crate) fn writers_of<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = SdcId> {
+        let mapped = self.mappings_of(volume.id).filter(|own| own.job.is_none() && !own.revoked);
+        let mapped = mapped.filter(|own| own.access == AccessMode::ReadWrite && volume.share().is_none());
+        let sharing = volume.share().into_iter().flat_map(|share| share.active_users());
+        mapped.map(|own| own.sdc).chain(sharing.filter(|(_, user)| !user.is_read_only).map(|(sdc, _)| sdc))
     }
 
     /// What `scli` 0.2.0 has created for moves, each with the volume that was to be moved.

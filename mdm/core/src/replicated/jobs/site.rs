@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{AdminCommand as Admin, Alert, CommandAnswer, CommandResult, DaemonCommand, NewSnapshot};
+use mdm_api::file_system::{HostReport, UserKind, Users, VolumeReport, VolumeUser};
 use mdm_api::ids::{JobId, MdmId, SdcId, VolumeId};
 use mdm_api::job::{JobOrder, JobView};
-use mdm_api::task::{BackupTask, RunnerReport, Task, TaskEvent, TaskId, Work};
+use mdm_api::task::{BackupTask, RunnerReport, SyncRequest, Task, TaskEvent, TaskId, Work};
 
 use crate::State;
 use crate::answers::alerts::{LeaderView, alerts};
 use crate::answers::jobs::find_view;
 use crate::answers::view::{Clients, cluster_view};
+use crate::observed::file_systems::{self, Reporter};
 use crate::planning::reconcile::jobs::JobReconciler;
 use crate::replicated::command::Command;
 use crate::testing::{GIB, Live, World, id};
@@ -29,6 +31,10 @@ pub(crate) struct Site {
     pub(crate) running: BTreeMap<SdcId, u64>,
     /// The last event of each task. `None`: tasks do not end.
     pub(crate) answer: fn(&Work) -> Option<TaskEvent>,
+    /// The result of each sync. `None`: syncs do not end.
+    pub(crate) sync_result: Option<bool>,
+    /// The syncs that each client was last asked for.
+    pub(crate) syncs: BTreeMap<SdcId, Vec<SyncRequest>>,
     /// The tasks of the last reports.
     pub(crate) tasks: Vec<(SdcId, Task)>,
 }
@@ -38,6 +44,7 @@ pub(crate) fn succeed(work: &Work) -> Option<TaskEvent> {
     match work {
         Work::Copy { .. } | Work::Restore { .. } => Some(TaskEvent::Copied),
         Work::Switch(_) => None,
+        Work::ReadLabels { .. } => Some(TaskEvent::Labels(BTreeMap::new())),
         Work::Backup(_) => Some(TaskEvent::BackedUp { backup: "db/1".to_owned(), written_bytes: 1, notes: Vec::new() }),
     }
 }
@@ -54,8 +61,9 @@ impl Site {
             world.add_device_to(Some(fast), sds, "/dev/fast", 100 * GIB);
         }
         let (live, running) = (Live::new(world), clients.map(|sdc| (sdc, 1)).into());
-        let (reconciler, tasks) = Default::default();
-        let mut site = Self { live, reconciler, now_s: START_S - 20, volume, clients, running, answer: succeed, tasks };
+        let ((reconciler, tasks, syncs), now_s, sync_result) = (Default::default(), START_S - 20, Some(true));
+        let mut site =
+            Self { live, reconciler, now_s, volume, clients, running, answer: succeed, sync_result, syncs, tasks };
         site.pass(20);
         site
     }
@@ -105,16 +113,38 @@ impl Site {
         }
     }
 
-    fn tick(&mut self) {
+    /// Adds a volume to the pool of `db`.
+    pub(crate) fn add_volume(&mut self, name: &str, labels: &[(&str, &str)]) -> VolumeId {
+        let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let storage_pool = Some(id(self.state().volumes()[&self.volume].pool.0));
+        match self.admin(Admin::AddVolume { name: name.to_owned(), storage_pool, size_bytes: 1 << 20, labels }) {
+            Ok(CommandAnswer::Volume { id, .. }) => id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The first client's host reports that this container or service uses the volumes.
+    pub(crate) fn report_user(&mut self, kind: UserKind, name: &str, volumes: &[VolumeId]) {
+        let users = Users::of(vec![VolumeUser::new(kind, name, false)]);
+        let volumes = volumes.iter().map(|volume| VolumeReport::new(*volume, None, Some(users.clone()))).collect();
+        let (report, live) = (HostReport { sdc: self.clients[0], volumes }, &mut self.live);
+        file_systems::report(&live.world.state, &mut live.observed, Reporter::Account(None), report, live.now);
+    }
+
+    /// Half a second passes, but not on the wall clock.
+    pub(crate) fn tick(&mut self) {
         self.live.world.set_time_s(self.now_s);
         self.live.pass(500);
         self.tasks.clear();
         for (sdc, process) in self.running.clone() {
             let keys = (sdc == self.clients[1]).then(|| "main".to_owned()).into_iter().collect();
-            let report =
-                RunnerReport { process, stores: ["nas", "offsite"].map(str::to_owned).into(), keys, tasks: Vec::new() };
-            let live = &mut self.live;
-            for task in live.observed.runners.report(&live.world.state, sdc, report, live.now).tasks {
+            let asked = self.syncs.get(&sdc).into_iter().flatten();
+            let synced = Some(asked.filter_map(|request| Some((request.number, self.sync_result?))).collect());
+            let stores = ["nas", "offsite"].map(str::to_owned).into();
+            let (report, live) = (RunnerReport { process, stores, keys, tasks: Vec::new(), synced }, &mut self.live);
+            let assignments = live.observed.runners.report(&live.world.state, sdc, report, live.now);
+            self.syncs.insert(sdc, assignments.syncs);
+            for task in assignments.tasks {
                 if let Some(event) = task.work.as_ref().and_then(self.answer) {
                     self.report(sdc, task.id, event);
                 }

@@ -86,7 +86,17 @@ fn retention_includes_a_snapshot_that_completes_while_the_leader_settles_another
     site.admin(Admin::AddVolume { name: "log".to_owned(), storage_pool, size_bytes: GIB, labels }).unwrap();
     site.pass(8);
     site.idle_until(HOUR_S);
+    site.admin(Admin::UnmapVolume { volume: "db".into(), sdc: None }).unwrap();
+    site.pass(2);
     site.admin(Admin::ChangePolicy { policy: "p".into(), change: PolicyChange::Run }).unwrap();
+    // After a failure, the volumes of two pools are taken one after the other.
+    site.live
+        .world
+        .state
+        .policies
+        .values_mut()
+        .flat_map(|record| &mut record.queue)
+        .for_each(|own| own.is_retry = true);
     let run =
         |site: &mut Site, commands: Vec<Command>| commands.into_iter().for_each(|own| drop(site.run(own).unwrap()));
     let complete = [0, 1].map(|_| {

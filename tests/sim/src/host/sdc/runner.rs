@@ -10,7 +10,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
 use mdm_api::ids::JobId;
 use mdm_api::task::{RunnerReport, TaskId};
-use sdc_client::runner::{BUSY_REPORT_MS, IDLE_REPORT_MS, Runner, RunnerAction};
+use sdc_client::runner::{BUSY_REPORT_MS, IDLE_REPORT_MS, Runner, RunnerAction, Syncs};
 
 use super::task::{STORE, Task};
 use super::{REPORT_TIMEOUT_MS, SdcHost};
@@ -25,6 +25,7 @@ type Running = (Rc<Task>, Pin<Box<dyn Future<Output = ()>>>);
 /// The jobs of one process.
 pub(super) struct JobRunner {
     core: Runner,
+    syncs: Syncs,
     process: u64,
     /// [`Nanos::NEVER`] while a report is unanswered.
     next_report: Nanos,
@@ -36,8 +37,8 @@ pub(super) struct JobRunner {
 
 impl JobRunner {
     pub(super) fn new(process: u64, now: Nanos) -> Self {
-        let (tasks, answers) = Default::default();
-        Self { core: Runner::default(), process, next_report: now, tasks, last_key: KEY_TASKS, answers }
+        let (core, syncs, tasks, answers) = Default::default();
+        Self { core, syncs, process, next_report: now, tasks, last_key: KEY_TASKS, answers }
     }
 
     pub(super) fn next_key(&mut self) -> u64 {
@@ -75,8 +76,10 @@ impl SdcHost {
         if let Some(Ok(Response::Tasks(assignments))) = answer {
             let actions = runner.core.assign(assignments.tasks);
             runner.perform(actions);
+            // The workers have no cache.
+            runner.syncs.assign(assignments.syncs).iter().for_each(|request| runner.syncs.ended(request.number, true));
         }
-        let pause_ms = if runner.core.is_busy() { BUSY_REPORT_MS } else { IDLE_REPORT_MS };
+        let pause_ms = if runner.core.is_busy() || runner.syncs.is_busy() { BUSY_REPORT_MS } else { IDLE_REPORT_MS };
         runner.next_report = core.local(self.node).plus_ms(pause_ms);
     }
 
@@ -101,8 +104,8 @@ impl SdcHost {
         if runner.next_report <= now {
             runner.next_report = Nanos::NEVER;
             let tasks = runner.tasks.iter().map(|(id, (task, _))| (*id, task.progress.get())).collect();
-            let report =
-                RunnerReport { process: runner.process, stores: vec![STORE.to_owned()], keys: Vec::new(), tasks };
+            let (process, stores, synced) = (runner.process, vec![STORE.to_owned()], Some(runner.syncs.results()));
+            let report = RunnerReport { process, stores, keys: Vec::new(), tasks, synced };
             control.ask(core, KEY_TASKS, Request::Tasks(report), REPORT_TIMEOUT_MS);
         }
         runner.tasks.values().map(|(task, _)| task.wake_at.get()).fold(runner.next_report, Nanos::min)

@@ -1,7 +1,6 @@
 //! A model of the daemon's tasks. It uses mappings, sessions and events in the same order, with one request at a time.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -26,18 +25,6 @@ use crate::jobs::Stage;
 pub const STORE: &str = "store";
 /// How long a pause waits for requests in progress.
 const PAUSE_TIMEOUT_MS: u64 = 3000;
-
-/// The blocks of a backup, by their offsets.
-pub type Image = BTreeMap<u64, Bytes>;
-
-/// The backup store. The crate `backup` has its own tests of interruptions.
-#[derive(Debug, Default)]
-pub struct BackupStore {
-    /// By the ids of their snapshots, which are also the ids of the backups.
-    pub backups: BTreeMap<VolumeId, Image>,
-    /// No backup can be added.
-    pub is_full: bool,
-}
 
 /// Why a task was interrupted.
 type Attempt<T> = Result<T, String>;
@@ -99,6 +86,7 @@ impl Task {
             Work::Switch(copies) => return self.switch(&copies).await.map(|()| None),
             Work::Backup(backup) => return self.back_up(backup).await.map(Some),
             Work::Restore { backup, volume, position, .. } => self.restore(&backup, volume, position).await?,
+            Work::ReadLabels { .. } => return Ok(Some(TaskEvent::Labels(Default::default()))),
         }
         Ok(Some(TaskEvent::Copied))
     }
@@ -152,7 +140,7 @@ impl Task {
     }
 
     async fn back_up(self: &Rc<Self>, backup: BackupTask) -> Attempt<TaskEvent> {
-        let (snapshot, earlier) = (self.open(backup.snapshot).await?, backup.earlier);
+        let (snapshot, earlier) = (self.open(backup.snapshot).await?, backup.earlier.clone());
         let former = move |_: &mut SdcHost, core: &mut Core| {
             let found = earlier.iter().find_map(|id| Some((Some(*id), core.backup_store.backups.get(id)?.clone())));
             Some(found.unwrap_or_default())
@@ -171,11 +159,10 @@ impl Task {
             self.report(TaskEvent::Verified).await;
         }
         let add = move |_: &mut SdcHost, core: &mut Core| {
-            if core.backup_store.is_full {
-                return Some(TaskEvent::Failed { reason: "the store is full".to_owned(), is_resumable: true });
-            }
-            core.backup_store.backups.entry(snapshot.id).or_insert_with(|| std::mem::take(&mut image));
-            Some(TaskEvent::BackedUp { backup: snapshot.id.to_string(), written_bytes: 0, notes: Vec::new() })
+            Some(match core.backup_store.add(&backup, std::mem::take(&mut image)) {
+                Ok(()) => TaskEvent::BackedUp { backup: snapshot.id.to_string(), written_bytes: 0, notes: Vec::new() },
+                Err(reason) => TaskEvent::Failed { reason: reason.to_owned(), is_resumable: true },
+            })
         };
         Ok(self.until(add).await)
     }

@@ -1,6 +1,8 @@
 //! Jobs: the steps of the leader, the events of runners, outcomes, and cleanup.
 
 mod backups;
+mod replace;
+mod sets;
 mod start;
 
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use mdm_api::task::{NOTES_MAX, TaskEvent, TaskId};
 
 use super::name::clip;
 use super::{done, id_ref, lock, object, refuse};
-use crate::replicated::jobs::{Details, Job, JobAction, Outcome, Part, Runner, SnapshotUse};
+use crate::replicated::jobs::{Details, Job, JobAction, Outcome, Part, RestoreStage, Runner, SnapshotUse};
 use crate::replicated::limits::ENDED_JOBS_MAX;
 use crate::replicated::names::client_name;
 use crate::replicated::state::State;
@@ -106,10 +108,7 @@ impl State {
     fn take_job_snapshot(&mut self, job: &mut Job, purpose: SnapshotUse, at_s: u64) -> Result<(), CommandError> {
         let Some(source) = job.snapshot_source(purpose) else { return Ok(()) };
         let (id, is_repeated) = match (&mut job.details, purpose) {
-            (Details::Backup(backup), _) => {
-                backup.snapshot = self.take_backup_snapshot(Actor::Job(job.id), source, &backup.store, at_s)?;
-                (backup.snapshot, true)
-            }
+            (Details::Backup(_), _) => return self.retake_backup_snapshots(job, at_s),
             (
                 Details::Move(moving),
                 SnapshotUse::Source(place) | SnapshotUse::Copy(place) | SnapshotUse::Target(place),
@@ -178,6 +177,7 @@ impl State {
         }
         job.version += 1;
         let is_switching = job.step == job.parts().len() as u64;
+        let stage = job.restore_stage();
         let result = match (event, &job.details) {
             (TaskEvent::Copied, Details::Move(_)) if !is_switching => {
                 (job.step, job.position, job.attempts, job.lost_snapshots) = (job.step + 1, 0, 0, 0);
@@ -189,7 +189,12 @@ impl State {
                 }
                 Ok(())
             }
-            (TaskEvent::Copied, Details::Restore(_)) => self.complete_restore(job, at_s),
+            (TaskEvent::Labels(labels), _) if stage == Some(RestoreStage::ReadsLabels) => {
+                let Err(error) = self.take_labels(job, labels) else { return };
+                Err(error)
+            }
+            (TaskEvent::Copied, _) if stage == Some(RestoreStage::Copies) => return self.note_copied(job, at_s),
+            (TaskEvent::Copied, Details::Restore(_)) if stage.is_none() => self.complete_restore(job, at_s),
             (TaskEvent::Grow { size_bytes }, Details::Restore(_)) => {
                 match self.resize_volume(Actor::Job(job.id), &id_ref(job.volume), *size_bytes, at_s) {
                     Ok(_) => return self.restart(job, "its volume was too small", at_s),
@@ -228,17 +233,25 @@ impl State {
     /// The volume gets its name and labels.
     fn complete_restore(&mut self, job: &Job, at_s: u64) -> Result<(), CommandError> {
         let Details::Restore(restore) = &job.details else { return Ok(()) };
+        self.check_original_name(self.find_open_volume(&id_ref(job.volume))?, &restore.labels, &job.volume_name)?;
         self.rename_volume(Actor::Job(job.id), &id_ref(job.volume), &job.volume_name, at_s)?;
+        self.name_restored(job);
+        Ok(())
+    }
+
+    /// The same once the name is known to be free.
+    fn name_restored(&mut self, job: &Job) {
+        let Details::Restore(restore) = &job.details else { return };
         let mut labels = restore.labels.clone();
         let project = labels.remove(BACKUP_PROJECT_LABEL).filter(|name| self.projects.contains_key(name));
         self.change_volume(job.volume, |volume| {
+            volume.name.clone_from(&job.volume_name);
             volume.labels.remove(RESTORING_LABEL);
             volume.labels.extend(labels);
             volume.project = project;
             volume.job = None;
         });
-        self.inherit_policies(job.volume);
-        Ok(())
+        self.succeed_original(job.volume);
     }
 
     /// The job's snapshot stays for the next backup, in place of the earlier ones.
@@ -264,7 +277,9 @@ impl State {
     }
 
     fn fail(&mut self, job: &mut Job, reason: &str, is_resumable: bool, at_s: u64) {
-        let is_resumable = is_resumable && job.store().is_some() && job.policy.is_none();
+        // The snapshot of one backup of a set is of no use to the next set.
+        let is_alone = job.set().is_none() || job.restore_stage().is_some();
+        let is_resumable = is_resumable && job.store().is_some() && job.policy.is_none() && is_alone;
         self.decide(job, Outcome::Failed { reason: clip(reason), at_s, is_resumable, is_dismissed: false }, at_s);
     }
 
@@ -280,7 +295,24 @@ impl State {
                 Outcome::Cancelled => {}
             }
         }
+        let shared = match &outcome {
+            Outcome::Failed { reason, is_resumable, .. } => {
+                let reason = clip(&format!("the {} of its set failed: {reason}", job.title()));
+                Outcome::Failed { reason, at_s, is_resumable: *is_resumable, is_dismissed: false }
+            }
+            same => same.clone(),
+        };
+        self.change_rest_of_restore(job, |other| {
+            (other.outcome, other.version) = (Some(shared.clone()), other.version + 1);
+        });
         (job.outcome, job.version) = (Some(outcome), job.version + 1);
+    }
+
+    /// Changes the other restores of the job's order, if it is a restore.
+    fn change_rest_of_restore(&mut self, job: &Job, change: impl Fn(&mut Job)) {
+        if job.restore_stage().is_some() {
+            self.jobs.values_mut().filter(|other| other.set() == job.set()).for_each(change);
+        }
     }
 
     /// Fails all jobs. What they have read or written may be wrong after a loss of data.
@@ -315,7 +347,10 @@ impl State {
         let id = job.id;
         self.with_job(id, |state, job| match &mut job.outcome {
             None => state.decide(job, Outcome::Cancelled, at_s),
-            Some(_) => job.dismiss(),
+            Some(_) => {
+                state.change_rest_of_restore(job, Job::dismiss);
+                job.dismiss();
+            }
         });
         object(id.0)
     }
@@ -394,7 +429,10 @@ impl Job {
         self.ended_s = Some(at_s);
         match &mut self.details {
             Details::Move(moving) => moving.parts.clear(),
-            Details::Backup(backup) => backup.earlier.clear(),
+            Details::Backup(backup) => {
+                backup.earlier.clear();
+                backup.set.iter_mut().for_each(|set| set.volumes.clear());
+            }
             Details::Restore(restore) => restore.labels.clear(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::backup_set::BackupSet;
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::footprint::Use;
@@ -24,11 +25,43 @@ use crate::replicated::state::State;
 const RESTORING: &str = "restoring";
 
 /// Who starts a job, and when.
-struct Start {
+#[derive(Clone)]
+pub(super) struct Start {
     requester: String,
     policy: Option<PolicyId>,
     sdc: Option<SdcId>,
-    at_s: u64,
+    pub(super) at_s: u64,
+}
+
+impl Start {
+    /// No user has named a client, so one runs the job only while it is allowed to.
+    pub(super) fn of_policy(policy: &Policy, at_s: u64) -> Self {
+        Self { requester: format!("policy {}", policy.name), policy: Some(policy.id), sdc: None, at_s }
+    }
+
+    pub(super) fn actor(&self) -> Actor {
+        if self.policy.is_some() { Actor::Policy } else { Actor::User }
+    }
+}
+
+/// Where a backup goes, and how many stay there.
+#[derive(Clone, Copy)]
+pub(super) struct Destination<'a> {
+    pub(super) store: &'a str,
+    pub(super) keep: Option<u32>,
+    /// The store may be empty although it was used before.
+    pub(super) is_new: bool,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn of_policy(policy: &'a Policy) -> Self {
+        let settings = &policy.settings;
+        Self {
+            store: settings.store.as_deref().unwrap_or_default(),
+            keep: settings.keep.first().copied(),
+            is_new: false,
+        }
+    }
 }
 
 impl State {
@@ -42,7 +75,9 @@ impl State {
         let start = Start { requester: context.account.to_owned(), policy: None, sdc, at_s: context.at_s };
         let id = match self.running_job_with(order) {
             Some(id) => {
-                self.with_job(id, |_, job| job.sdc = sdc.or(job.sdc));
+                for id in Vec::from_iter(self.rest_of_set(&self.jobs[&id]).map(|job| job.id).chain([id])) {
+                    self.with_job(id, |_, job| job.sdc = sdc.or(job.sdc));
+                }
                 id
             }
             None => self.start_new_job(order, start)?,
@@ -56,7 +91,7 @@ impl State {
         self.running_job_with(order)
     }
 
-    fn running_job_with(&self, order: &JobOrder) -> Option<JobId> {
+    pub(crate) fn running_job_with(&self, order: &JobOrder) -> Option<JobId> {
         let is_for = |job: &Job, volume| self.find_volume(volume).is_ok_and(|volume| volume.id == job.volume);
         let has_order = |job: &&Job| match (order, &job.details) {
             (JobOrder::Move { volume, storage_pool }, Details::Move(moving)) => {
@@ -69,6 +104,23 @@ impl State {
             (JobOrder::Backup { volume, store, keep, .. }, Details::Backup(own)) => {
                 (store, keep) == (&own.store, &own.keep) && job.policy.is_none() && is_for(job, volume)
             }
+            (JobOrder::BackupSet { volumes, store, keep, .. }, Details::Backup(own)) => {
+                let names = volumes.iter().map(|volume| self.find_volume(volume).ok().map(|volume| &volume.name));
+                let has_volumes =
+                    |set: &BackupSet| BTreeSet::from_iter(names) == set.volumes.iter().map(Some).collect();
+                (store, keep) == (&own.store, &own.keep)
+                    && job.policy.is_none()
+                    && own.set.as_ref().is_some_and(has_volumes)
+            }
+            (JobOrder::RestoreSet(order), Details::Restore(own)) => {
+                let is_ordered = |job: &Job| {
+                    let Details::Restore(own) = &job.details else { return false };
+                    order.volumes.iter().any(|one| (&one.name, &one.backup) == (&job.volume_name, &own.backup))
+                };
+                (own.store == order.store && own.member.is_some() && is_ordered(job))
+                    && self.rest_of_set(job).all(is_ordered)
+                    && self.rest_of_set(job).count() + 1 == order.volumes.len()
+            }
             (JobOrder::Restore { name, store, backup, .. }, Details::Restore(own)) => {
                 (name, store, backup) == (&job.volume_name, &own.store, &own.backup)
             }
@@ -77,37 +129,41 @@ impl State {
         self.active_jobs().find(has_order).map(|job| job.id)
     }
 
-    fn start_new_job(&mut self, order: &JobOrder, start: Start) -> Result<JobId, CommandError> {
-        if self.jobs.values().filter(|job| job.ended_s.is_none()).count() >= JOBS_MAX {
-            return refuse(
-                ErrorCode::TooMany,
-                format!("There are {JOBS_MAX} jobs already"),
-                "wait until some have ended",
-            );
+    /// Refuses so many more jobs.
+    pub(super) fn check_job_count(&self, added: usize) -> Result<(), CommandError> {
+        let count = self.jobs.values().filter(|job| job.ended_s.is_none()).count();
+        if count + added > JOBS_MAX {
+            return refuse(ErrorCode::TooMany, format!("There are {count} jobs already"), "wait until some have ended");
         }
+        Ok(())
+    }
+
+    fn start_new_job(&mut self, order: &JobOrder, start: Start) -> Result<JobId, CommandError> {
+        self.check_job_count(1)?;
         match order {
             JobOrder::Move { volume, storage_pool } => {
                 self.start_move(volume, Some(self.find_pool(storage_pool)?.id), start)
             }
             JobOrder::Flatten { volume } => self.start_move(volume, None, start),
             JobOrder::Backup { volume, store, keep, is_new_store } => {
-                let started = self.start_backup(volume, store, *keep, *is_new_store, start)?;
-                if *is_new_store {
-                    self.forget_backups(store);
-                }
-                Ok(started)
+                let to = Destination { store, keep: *keep, is_new: *is_new_store };
+                self.start_backup(volume, to, start).inspect(|_| self.forget_backups(to))
             }
+            JobOrder::BackupSet { volumes, store, keep, is_new_store } => {
+                let to = Destination { store, keep: *keep, is_new: *is_new_store };
+                self.start_backup_set(volumes, to, &start).inspect(|_| self.forget_backups(to))
+            }
+            JobOrder::RestoreSet(order) => self.start_restore_set(order, &start),
             JobOrder::Restore { name, storage_pool, store, backup, volume_bytes, labels } => {
-                let mut restore =
-                    Restore { store: store.clone(), backup: backup.clone(), labels: restored_labels(labels, name)? };
-                restore.labels.extend(self.heritage(backup, labels));
+                let labels = self.restored_labels(backup, labels, name)?;
+                let restore = Restore { store: store.clone(), backup: backup.clone(), labels, member: None };
                 self.start_restore(name, storage_pool.as_ref(), *volume_bytes, restore, start)
             }
         }
     }
 
     /// Records a job and marks its first temporary volume. It replaces the failed jobs that it repeats.
-    fn add_job(
+    pub(super) fn add_job(
         &mut self,
         (volume, name): (VolumeId, &str),
         temporary: VolumeId,
@@ -144,7 +200,7 @@ impl State {
     }
 
     /// Refuses a job that no client may run.
-    fn check_runnable(
+    pub(super) fn check_runnable(
         &self,
         volume: &str,
         is_mapped: bool,
@@ -157,7 +213,9 @@ impl State {
                 format!("No data client has the credentials for {store}"),
                 "use `scli backup`",
             ),
-            _ if is_mapped || start.sdc.is_some() || !self.job_runners.is_empty() => Ok(()),
+            // The leader has found a runner for a policy's job.
+            _ if is_mapped || start.sdc.is_some() || start.policy.is_some() => Ok(()),
+            _ if !self.job_runners.is_empty() => Ok(()),
             _ => refuse(
                 ErrorCode::WrongState,
                 format!("No data client may run this job: volume '{volume}' is not mapped"),
@@ -298,52 +356,45 @@ impl State {
         runner: Runner,
         at_s: u64,
     ) -> Result<(), CommandError> {
-        let start = Start {
-            requester: format!("policy {}", policy.name),
-            policy: Some(policy.id),
-            sdc: Some(runner.sdc),
-            at_s,
-        };
-        let (store, keep) =
-            (policy.settings.store.as_deref().unwrap_or_default(), policy.settings.keep.first().copied());
-        let id = self.start_backup(&id_ref(volume), store, keep, false, start)?;
-        // No user has named that client: it runs the job only while it is allowed to.
-        self.with_job(id, |_, job| (job.sdc, job.runner) = (None, Some(runner)));
+        let id = self.start_backup(&id_ref(volume), Destination::of_policy(policy), Start::of_policy(policy, at_s))?;
+        self.with_job(id, |_, job| job.runner = Some(runner));
         Ok(())
     }
 
-    fn start_backup(
-        &mut self,
-        volume: &ObjectRef,
-        store: &str,
-        keep: Option<u32>,
-        is_new_store: bool,
-        start: Start,
-    ) -> Result<JobId, CommandError> {
-        let volume = self.find_open_volume(volume)?.clone();
-        self.check_job_roles(&volume, Use::Backup)?;
-        let actor = if start.policy.is_some() { Actor::Policy } else { Actor::User };
-        self.check_step(actor, &volume, Use::Backup, start.at_s)?;
-        check_label(BACKUP_STORE_LABEL, store)?;
-        if store.is_empty() || keep == Some(0) {
+    /// Refuses a backup of the volume, whatever would prevent its snapshot aside.
+    pub(super) fn check_backup(&self, volume: &Volume, to: Destination<'_>, start: &Start) -> Result<(), CommandError> {
+        self.check_job_roles(volume, Use::Backup)?;
+        self.check_step(start.actor(), volume, Use::Backup, start.at_s)?;
+        check_label(BACKUP_STORE_LABEL, to.store)?;
+        if to.store.is_empty() || to.keep == Some(0) {
             return refuse(
                 ErrorCode::InvalidArgument,
                 "The backup is not valid",
                 "name a store, and keep at least 1 backup",
             );
         }
-        if let Some(job) = self.active_jobs().find(|job| job.volume == volume.id && job.store() == Some(store)) {
+        if let Some(job) = self.active_jobs().find(|job| job.volume == volume.id && job.store() == Some(to.store)) {
             return Err(busy(format!("The {} is in progress", job.title()), job.id));
         }
-        self.check_runnable(&volume.name, self.users_of(volume.id).next().is_some(), Some(store), &start)?;
+        self.check_runnable(&volume.name, self.users_of(volume.id).next().is_some(), Some(to.store), start)
+    }
+
+    /// The snapshots of all volumes for the store, and whether an empty store would be an error.
+    pub(super) fn snapshots_for(&self, to: Destination<'_>) -> (Vec<&Volume>, bool) {
         let is_for_store = |snapshot: &&Volume| {
             !snapshot.removing
-                && snapshot.labels.get(BACKUP_STORE_LABEL).is_some_and(|own| own == store)
+                && snapshot.labels.get(BACKUP_STORE_LABEL).is_some_and(|own| own == to.store)
                 && snapshot.has_own_label(BACKUP_STORE_LABEL, |id| self.volumes.get(&id))
         };
-        let is_unfinished = |snapshot: &Volume| snapshot.labels.contains_key(BACKUP_UNFINISHED_LABEL);
-        let mut kept: Vec<&Volume> = self.volumes.values().filter(is_for_store).collect();
-        let is_used_store = !is_new_store && kept.iter().any(|snapshot| !is_unfinished(snapshot));
+        let kept: Vec<&Volume> = self.volumes.values().filter(is_for_store).collect();
+        let is_used_store = !to.is_new && kept.iter().any(|snapshot| !is_unfinished(snapshot));
+        (kept, is_used_store)
+    }
+
+    fn start_backup(&mut self, volume: &ObjectRef, to: Destination<'_>, start: Start) -> Result<JobId, CommandError> {
+        let volume = self.find_open_volume(volume)?.clone();
+        self.check_backup(&volume, to, &start)?;
+        let (mut kept, is_used_store) = self.snapshots_for(to);
         kept.retain(|snapshot| snapshot.origin.is_some_and(|origin| origin.volume == volume.id));
         // An older snapshot would say too little about the present.
         let is_recent = |snapshot: &Volume| snapshot.created_s.abs_diff(start.at_s) < FAILED_KEPT_S;
@@ -358,19 +409,9 @@ impl State {
         }));
         let begun = begun.map(|snapshot| snapshot.id);
         let earlier = kept.iter().map(|snapshot| snapshot.id).filter(|id| Some(*id) != begun).collect();
-        let snapshot = begun.map_or_else(|| self.take_backup_snapshot(actor, volume.id, store, start.at_s), Ok)?;
-        let store = store.to_owned();
-        let backup = Backup {
-            store,
-            keep,
-            is_used_store,
-            snapshot,
-            earlier,
-            id: None,
-            written_bytes: 0,
-            notes,
-            is_verified: false,
-        };
+        let take = || self.take_snapshot(start.actor(), backup_snapshot(volume.id, to.store), true, start.at_s);
+        let snapshot = begun.map_or_else(take, Ok)?;
+        let backup = Backup { notes, ..Backup::new(to, is_used_store, snapshot, earlier) };
         Ok(self.add_job((volume.id, &volume.name), snapshot, Details::Backup(backup), start))
     }
 
@@ -378,21 +419,6 @@ impl State {
     fn is_resumable(&self, volume: &Volume, at_s: u64) -> bool {
         let is_kept = |job: &Job| !job.is_active() && job.needed_volumes(at_s).contains(&volume.id);
         self.move_of(volume.id).is_none() && volume.job.is_none_or(|id| self.jobs.get(&id).is_some_and(is_kept))
-    }
-
-    pub(super) fn take_backup_snapshot(
-        &mut self,
-        actor: Actor,
-        volume: VolumeId,
-        store: &str,
-        at_s: u64,
-    ) -> Result<VolumeId, CommandError> {
-        let labels = BTreeMap::from([
-            (BACKUP_STORE_LABEL.to_owned(), store.to_owned()),
-            (BACKUP_UNFINISHED_LABEL.to_owned(), "yes".to_owned()),
-            (source_label(BACKUP_STORE_LABEL), volume.to_string()),
-        ]);
-        self.take_snapshot(actor, NewSnapshot { volume: id_ref(volume), name: String::new(), labels }, true, at_s)
     }
 
     fn start_restore(
@@ -407,8 +433,7 @@ impl State {
         check_label(BACKUP_STORE_LABEL, &restore.store)?;
         let (at_s, is_of_backup) =
             (start.at_s, |volume: &Volume| volume.labels.get(RESTORING_LABEL) == Some(&restore.backup));
-        let is_promised =
-            self.active_jobs().any(|job| job.volume_name == name && matches!(job.details, Details::Restore(_)));
+        let is_promised = self.restore_to(name).is_some();
         match self.volumes.values().find(|volume| !volume.is_removed() && volume.name == name) {
             // `scli` 0.2.0 has renamed the complete volume, and was interrupted before it set the labels.
             Some(complete) if is_of_backup(complete) && complete.job.is_none() && !name.starts_with(RESTORING) => {
@@ -430,17 +455,49 @@ impl State {
         }
         self.check_runnable(name, false, Some(&restore.store), &start)?;
         let pool = self.find_pool_or_only(pool, |_| true)?.id;
-        let is_left = |volume: &&Volume| {
+        self.add_restore(name, pool, size_bytes, restore, start)
+    }
+
+    /// The job that restores a volume of this name.
+    pub(super) fn restore_to(&self, name: &str) -> Option<&Job> {
+        self.active_jobs().find(|job| job.volume_name == name && matches!(job.details, Details::Restore(_)))
+    }
+
+    /// The volumes of interrupted restores that may be continued or removed.
+    fn unfinished_restores(&self, start: &Start) -> impl Iterator<Item = &Volume> {
+        let (sdc, at_s) = (start.sdc, start.at_s);
+        self.volumes.values().filter(move |volume| {
             let is_unfinished = volume.labels.contains_key(RESTORING_LABEL) && volume.name.starts_with(RESTORING);
             // `scli` 0.2.0 may still be writing it on another host.
-            let is_free = self.users_of(volume.id).all(|sdc| Some(sdc) == start.sdc);
-            is_unfinished && is_free && !volume.removing && volume.origin.is_none() && self.is_resumable(volume, at_s)
-        };
-        let left: Vec<&Volume> = self.volumes.values().filter(is_left).collect();
-        let begun = left.iter().find(|own| is_of_backup(own) && own.pool == pool && own.size_bytes >= size_bytes);
-        let begun = begun.map(|volume| volume.id);
+            let is_free = || self.users_of(volume.id).all(|user| Some(user) == sdc);
+            is_unfinished && is_free() && !volume.removing && volume.origin.is_none() && self.is_resumable(volume, at_s)
+        })
+    }
+
+    /// The volume with which a restore of this backup continues.
+    pub(super) fn begun_restore(
+        &self,
+        backup: &str,
+        pool: StoragePoolId,
+        size_bytes: u64,
+        start: &Start,
+    ) -> Option<VolumeId> {
+        let is_of_backup = |volume: &Volume| volume.labels.get(RESTORING_LABEL).is_some_and(|own| own == backup);
+        let mut left = self.unfinished_restores(start);
+        left.find(|own| is_of_backup(own) && own.pool == pool && own.size_bytes >= size_bytes).map(|volume| volume.id)
+    }
+
+    pub(super) fn add_restore(
+        &mut self,
+        name: &str,
+        pool: StoragePoolId,
+        size_bytes: u64,
+        restore: Restore,
+        start: Start,
+    ) -> Result<JobId, CommandError> {
+        let (begun, at_s) = (self.begun_restore(&restore.backup, pool, size_bytes, &start), start.at_s);
         let is_old = |own: &&Volume| own.job.is_none() && Some(own.id) != begun && own.created_s + FAILED_KEPT_S < at_s;
-        let old = left.into_iter().filter(is_old).map(|volume| volume.id).collect();
+        let old = self.unfinished_restores(&start).filter(is_old).map(|volume| volume.id).collect();
         // The runner needs the key before the first write.
         let key = restore.labels.get(KEY_LABEL).map(|key| (KEY_LABEL.to_owned(), key.clone()));
         let labels = key.into_iter().chain([(RESTORING_LABEL.to_owned(), restore.backup.clone())]).collect();
@@ -450,20 +507,58 @@ impl State {
         self.discard(old, id);
         Ok(id)
     }
+
+    /// The labels of a volume that is restored as `name`. They lack those that identify the original or describe one snapshot.
+    pub(super) fn restored_labels(
+        &self,
+        backup: &str,
+        of_backup: &BTreeMap<String, String>,
+        name: &str,
+    ) -> Result<BTreeMap<String, String>, CommandError> {
+        let project = of_backup.get(BACKUP_PROJECT_LABEL).map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name.clone()));
+        let mut labels = of_backup.clone();
+        labels.retain(|key, _| {
+            !CSI_IDENTITY_LABELS.contains(&key.as_str()) && !key.starts_with("backup.") && !key.starts_with("snapshot.")
+        });
+        if let Some(docker_name) = labels.get_mut(DOCKER_NAME_LABEL) {
+            name.clone_into(docker_name);
+        }
+        check_label_count(labels.len())?;
+        labels.extend(project);
+        labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
+        labels.extend(self.heritage(backup, of_backup));
+        Ok(labels)
+    }
 }
 
-/// The labels of a backup, without those that identify the original volume or describe one snapshot.
-fn restored_labels(labels: &BTreeMap<String, String>, name: &str) -> Result<BTreeMap<String, String>, CommandError> {
-    let project = labels.get(BACKUP_PROJECT_LABEL).map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name.clone()));
-    let mut labels = labels.clone();
-    labels.retain(|key, _| {
-        !CSI_IDENTITY_LABELS.contains(&key.as_str()) && !key.starts_with("backup.") && !key.starts_with("snapshot.")
-    });
-    if let Some(docker_name) = labels.get_mut(DOCKER_NAME_LABEL) {
-        name.clone_into(docker_name);
+impl Backup {
+    pub(super) fn new(to: Destination<'_>, is_used_store: bool, snapshot: VolumeId, earlier: Vec<VolumeId>) -> Self {
+        Self {
+            store: to.store.to_owned(),
+            keep: to.keep,
+            is_used_store,
+            snapshot,
+            earlier,
+            id: None,
+            written_bytes: 0,
+            notes: Vec::new(),
+            is_verified: false,
+            set: None,
+            is_unsynced: false,
+        }
     }
-    check_label_count(labels.len())?;
-    labels.extend(project);
-    labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
-    Ok(labels)
+}
+
+fn is_unfinished(snapshot: &Volume) -> bool {
+    snapshot.labels.contains_key(BACKUP_UNFINISHED_LABEL)
+}
+
+/// The snapshot that a backup of the volume reads.
+pub(super) fn backup_snapshot(volume: VolumeId, store: &str) -> NewSnapshot {
+    let labels = BTreeMap::from([
+        (BACKUP_STORE_LABEL.to_owned(), store.to_owned()),
+        (BACKUP_UNFINISHED_LABEL.to_owned(), "yes".to_owned()),
+        (source_label(BACKUP_STORE_LABEL), volume.to_string()),
+    ]);
+    NewSnapshot { volume: id_ref(volume), name: String::new(), labels }
 }

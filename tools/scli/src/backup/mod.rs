@@ -1,27 +1,33 @@
 //! `scli backup`. Backups and restores to a volume are jobs, which this host's data client can run. The other verbs need no system.
 
+mod command;
+mod managers;
+
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use ::backup::catalogue::{self, Backup};
 use ::backup::check::Checker;
 use ::backup::codec::Codec;
+use ::backup::inventory::counted_damage;
 use ::backup::progress::Progress;
 use ::backup::retention::free_space;
 use ::backup::s3::portable_variables;
 use ::backup::target::Target;
 use ::backup::verify::verify;
 use anyhow::{Context, bail, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::ArgMatches;
 use mdm_api::backup_store::StoreState;
+use mdm_api::catalogue::ListedBackup;
 use mdm_api::command::{ObjectRef, SystemView};
 use mdm_api::job::{JobOrder, is_url};
 use mdm_api::policy::ATTACHED_POLICIES_LABEL;
+use mdm_api::restore::RestoreOrder;
 use mdm_api::text::printable;
-use mdm_view::rows::Row;
 use sdc_api::client::{ask_here, status_here};
 use sdc_api::{BackupStore, LocalAnswer, LocalErrorCode, LocalRequest};
-use serde_json::json;
 
+pub use self::command::command;
 use crate::ask::{self, Outcome};
 use crate::host::{Host, find};
 use crate::jobs;
@@ -31,110 +37,31 @@ use crate::progress::shown;
 use crate::restore::to_file;
 use crate::session::{Place, Session};
 
-/// The noun with its verbs.
-pub fn command() -> Command {
-    let target = |name: &'static str| {
-        Arg::new("target")
-            .long(name)
-            .value_name("URL")
-            .env("ASHLAR_BACKUPS")
-            .required(true)
-            .help("Backup location: file:///directory, s3://bucket/prefix, or the name of a store in sdc.toml")
-    };
-    let key = || {
-        Arg::new("key-file")
-            .long("key-file")
-            .help("File with at least 32 random bytes that encrypts the backups; keep a copy of it")
-    };
-    let backup = || {
-        Arg::new("backup")
-            .required(true)
-            .help("Backup id; the name or claim of a volume means this system's newest backup of it")
-    };
-    let verb = |name: &'static str, about: &'static str| Command::new(name).about(about);
-    Command::new("backup")
-        .about("Backups of volumes in a directory or an S3 bucket")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(
-            verb("add", "Back up a volume; after the first time only changes are copied")
-                .arg(Arg::new("volume").required(true).help("The volume"))
-                .arg(target("to"))
-                .arg(jobs::no_wait())
-                .arg(key())
-                .arg(
-                    Arg::new("keep")
-                        .long("keep")
-                        .value_parser(value_parser!(u32).range(1..))
-                        .help("Keep only this many backups of the volume; older ones are deleted"),
-                )
-                .arg(
-                    Arg::new("new-store").long("new-store").action(ArgAction::SetTrue).help(
-                        "Start again in a location whose earlier backups are gone; check first that it is mounted",
-                    ),
-                ),
-        )
-        .subcommand(verb("list", "List the backups").arg(target("from")).arg(key()))
-        .subcommand(
-            verb("check", "Count a store, look for missing objects, and free the space of removed backups")
-                .arg(target("from"))
-                .arg(key()),
-        )
-        .subcommand(verb("verify", "Verify a backup by reading all of it").arg(backup()).arg(target("from")).arg(key()))
-        .subcommand(
-            verb("restore", "Restore a backup to a new volume; or to a file, even without a running system")
-                .arg(backup())
-                .arg(target("from"))
-                .arg(key())
-                .arg(jobs::no_wait().conflicts_with("to-file"))
-                .arg(Arg::new("name").long("name").required_unless_present("to-file").help("Name of the new volume"))
-                .arg(
-                    Arg::new("storage-pool")
-                        .long("storage-pool")
-                        .help("Storage pool of the new volume; optional if there is only one"),
-                )
-                .arg(
-                    Arg::new("to-file")
-                        .long("to-file")
-                        .conflicts_with_all(["name", "storage-pool"])
-                        .value_parser(value_parser!(PathBuf))
-                        .help("Restore to this new file instead of a volume"),
-                ),
-        )
-        .subcommand(
-            mount::command("Show the files of a backup read-only, even without a running system", backup())
-                .arg(target("from"))
-                .arg(key())
-                .after_help("Needs root. It fetches only what is read, and runs until Ctrl-C or `umount`."),
-        )
-        .subcommand(
-            verb("upgrade", "Let an older store take small changes; releases before 0.4.0 can then no longer use it")
-                .arg(target("from"))
-                .arg(key()),
-        )
-        .subcommand(verb("remove", "Remove a backup and free its space").arg(backup()).arg(target("from")).arg(key()))
-}
+/// The command's name.
+pub const NOUN: &str = "backup";
 
 /// Carries out a verb.
 pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> anyhow::Result<()> {
     let (verb, given) = group.subcommand().context("name a verb")?;
     let text = |name: &str| given.get_one::<String>(name).map(String::as_str);
-    let store = Store::find(text("target").context("name the target")?, text("key-file"))?;
+    let Some(name) = text(if verb == "add" { "to" } else { "from" }) else {
+        return managers::run(matches, verb, given, format).await;
+    };
+    let store = match Store::find(name, text("key-file")) {
+        Ok(store) => store,
+        // Other hosts may have a named store that this one lacks.
+        Err(_) if managers::can_run(matches, verb, given, name).await => {
+            return managers::run(matches, verb, given, format).await;
+        }
+        Err(error) => return Err(error),
+    };
     if verb == "check" {
-        let checked = check(&store, format).await;
-        store.have_checked();
-        return checked;
+        return check(&store, matches, format).await;
     }
     let ((target, is_begun), url) = (store.open().await?, &store.access.url);
     ensure!(is_begun || verb == "add", "{url} has no backups");
     if verb == "list" {
-        let catalogue = catalogue::all(&target, None).await?;
-        for id in &catalogue.damaged {
-            let removal = format!("scli backup remove {id} --from {}", store.name);
-            eprintln!("scli: the catalogue entry of backup {id} is damaged: remove it with '{removal}'");
-        }
-        let backups: Vec<Row> = catalogue.backups.iter().map(row).collect();
-        return output::print_list("backup list", &backups, format);
+        return list(&store, &target, format).await;
     }
     if verb == mount::VERB {
         return mount::backup::run(&target, &find_backup(&target, matches, verb, given).await?, given, format).await;
@@ -145,9 +72,23 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
     }
     if verb == "add" {
         let order = |view: &SystemView, store| {
-            let volume = ObjectRef(find(view, text("volume").context("name a volume")?)?.id.to_string());
+            let names = given.get_many::<String>("volume").into_iter().flatten();
+            let volumes = names.map(|name| Ok(ObjectRef(find(view, name)?.id.to_string())));
+            let mut volumes: Vec<ObjectRef> = volumes.collect::<anyhow::Result<_>>()?;
             let (keep, is_new_store) = (given.get_one::<u32>("keep").copied(), given.get_flag("new-store"));
-            Ok(JobOrder::Backup { volume, store, keep, is_new_store })
+            if volumes.len() > 1 {
+                managers::demand_sets(view)?;
+                return Ok(JobOrder::BackupSet { volumes, store, keep, is_new_store });
+            }
+            Ok(JobOrder::Backup { volume: volumes.remove(0), store, keep, is_new_store })
+        };
+        return store.run_job(&Session::open(matches)?, order, given, format).await;
+    }
+    if verb == "restore" && given.get_flag("replace") {
+        let order = replacement(&target, &find_backup(&target, matches, verb, given).await?, given).await?;
+        let order = |view: &SystemView, store| {
+            managers::demand_sets(view)?;
+            Ok(JobOrder::RestoreSet(Box::new(RestoreOrder { store, ..order })))
         };
         return store.run_job(&Session::open(matches)?, order, given, format).await;
     }
@@ -163,8 +104,36 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         return Ok(());
     }
     let done = with_backup(&target, matches, verb, given, format).await;
-    store.have_checked();
+    if verb == "remove" || done.is_err() {
+        store.report(matches, &target, None).await;
+    } else {
+        store.have_checked();
+    }
     done
+}
+
+async fn list(store: &Store, target: &Target, format: Format) -> anyhow::Result<()> {
+    let (catalogue, damaged) = (catalogue::all(target, None).await?, counted_damage(target).await?);
+    for id in &catalogue.damaged {
+        let removal = format!("scli backup remove {id} --from {}", store.name);
+        eprintln!("scli: the catalogue entry of backup {id} is damaged: remove it with '{removal}'");
+    }
+    let damaged = BTreeSet::from_iter(damaged);
+    let listed = |backup: &Backup| ListedBackup { is_damaged: damaged.contains(&backup.id()), ..backup.listed() };
+    let backups = Vec::from_iter(catalogue.backups.iter().map(listed));
+    output::print_list("backup list", &mdm_view::backups::rows(&store.name, &backups), format)
+}
+
+/// The order to replace the volumes of the backup's set, still without its store.
+async fn replacement(target: &Target, backup: &Backup, given: &ArgMatches) -> anyhow::Result<RestoreOrder> {
+    let (mut order, all) = (managers::restore_order(given, None)?, catalogue::with_set(target, backup).await?);
+    order.choose(&backup.listed(), &Vec::from_iter(all.iter().map(Backup::listed)))?;
+    for volume in &mut order.volumes {
+        if let Some(own) = all.iter().find(|own| own.id() == volume.backup) {
+            volume.data_bytes = Some(own.count_data_bytes(target).await?);
+        }
+    }
+    Ok(order)
 }
 
 /// Removes or verifies a backup, or restores it to a file.
@@ -223,14 +192,18 @@ async fn find_backup(target: &Target, matches: &ArgMatches, verb: &str, given: &
     Ok(backup)
 }
 
-async fn check(store: &Store, format: Format) -> anyhow::Result<()> {
-    let (target, is_begun) = store.open().await?;
-    ensure!(
-        is_begun,
-        "{} has no backups: if it should, check that it is mounted, or on the right server",
-        target.url()
-    );
-    let check = Checker::thorough().check(&target, is_begun).await?;
+async fn check(store: &Store, matches: &ArgMatches, format: Format) -> anyhow::Result<()> {
+    let checked = async {
+        let (target, is_begun) = store.open().await?;
+        ensure!(
+            is_begun,
+            "{} has no backups: if it should, check that it is mounted, or on the right server",
+            target.url()
+        );
+        anyhow::Ok((Checker::thorough().check(&target, is_begun).await?, target))
+    };
+    let (check, target) = checked.await.inspect_err(|_| store.have_checked())?;
+    store.report(matches, &target, check.contents.as_ref().map(|contents| contents.damaged.clone())).await;
     output::print_object(mdm_view::backup_stores::checked(&store.name, &check), format)?;
     ensure!(check.state() == StoreState::Ok, "the store needs attention: its state is '{}'", check.state().word());
     Ok(())
@@ -289,10 +262,21 @@ impl Store {
         Target::find(&url, variables, Codec::with_derived_keys(keys)).await
     }
 
-    /// Has this host's data client check a named store, so that its alerts follow the command at once.
+    /// Lets the managers know at once what the store has now. `damaged`: its damaged backups, if they were just counted.
+    async fn report(&self, matches: &ArgMatches, target: &Target, damaged: Option<Vec<String>>) {
+        self.have_checked();
+        // The data client reports a named store itself.
+        if let Err(error) = managers::report(matches, target, &self.access.url, damaged).await
+            && is_url(&self.name)
+        {
+            eprintln!("scli: `scli protection list` does not follow this command: {error:#}");
+        }
+    }
+
+    /// Has this host's data client check its named stores. A URL may mean one of them.
     fn have_checked(&self) {
-        if !is_url(&self.name)
-            && let Err(error) = ask_client(&LocalRequest::Rescan)
+        if let Err(error) = ask_client(&LocalRequest::Rescan)
+            && !is_url(&self.name)
         {
             eprintln!("scli: the store's alerts may be out of date for some minutes: {error:#}");
         }
@@ -326,21 +310,6 @@ fn ask_client(request: &LocalRequest) -> anyhow::Result<LocalAnswer> {
         LocalAnswer::Refused(error) => bail!("{}", error.message),
         answer => Ok(answer),
     }
-}
-
-fn row(backup: &Backup) -> Row {
-    Row(vec![
-        ("id", json!(backup.id())),
-        ("volume", json!(backup.volume)),
-        ("created_s", json!(backup.taken_s)),
-        ("size_bytes", json!(backup.size_bytes)),
-        ("written_bytes", json!(backup.written_bytes)),
-        ("system", json!(backup.system)),
-        ("claim", json!(backup.claim())),
-        ("container_name", json!(backup.container_name().filter(|name| *name != backup.volume))),
-        ("verified", json!(backup.is_verified())),
-        ("identity", json!(backup.identity())),
-    ])
 }
 
 /// Frees the space of removed backups, and returns the end of a sentence about that.
