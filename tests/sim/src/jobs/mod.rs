@@ -294,9 +294,10 @@ impl Scenario<'_> {
     /// Nothing of any job remains, and `status` has nothing to say but that a run was missed.
     fn check_nothing_is_left(&mut self) -> Result<(), String> {
         self.wait("something is left of jobs, or an alert stays", |scenario| {
-            scenario.world.view().is_some_and(|view| {
+            // The view leaves out a volume that is being deleted from the trash.
+            scenario.world.view().zip(scenario.world.state()).is_some_and(|(view, state)| {
                 view.jobs.iter().all(|job| job.ended_s.is_some())
-                    && view.volumes.iter().all(|own| own.job.is_none() && !own.removing && own.cut.is_none())
+                    && state.volumes().values().all(|own| own.job.is_none() && !own.removing && own.cut.is_none())
                     && view.mappings.iter().all(|own| own.job.is_none())
                     && view.alerts.iter().all(|own| own.code == "policy_missed" || SET_UP.contains(&own.code.as_str()))
             })
