@@ -1,20 +1,13 @@
 //! New passwords of accounts.
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use argon2::PasswordHasher;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// Unpredictable bytes.
-pub fn random_bytes<const N: usize>() -> anyhow::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).context("cannot get random numbers from the kernel")?;
-    Ok(bytes)
-}
-
 /// A password for a program.
 pub fn random() -> anyhow::Result<String> {
-    Ok(URL_SAFE_NO_PAD.encode(random_bytes::<16>()?))
+    Ok(URL_SAFE_NO_PAD.encode(mdm_net::clock::random::<16>()?))
 }
 
 /// What the managers store of a password.

@@ -51,7 +51,7 @@ pub fn password_in(bytes: &[u8]) -> io::Result<String> {
 
 /// The text of these bytes, with `\n` as its line ends. An error names the first line that is not valid.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let (text, has_errors) = (decode_lossy(bytes), encoding_rs::UTF_8.decode(bytes).2);
+    let (text, has_errors) = decode_noting_errors(bytes);
     // Valid text can hold the replacement character too.
     match text.lines().position(|line| if has_errors { is_invalid(line) } else { line.contains('\0') }) {
         Some(index) => Err(io::Error::new(ErrorKind::InvalidData, format!("line {} {NOT_VALID}", index + 1))),
@@ -61,7 +61,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 
 /// The same for a caller that uses only parts of the text. It must check these with [`is_invalid`].
 pub fn decode_lossy(bytes: &[u8]) -> String {
-    encoding_rs::UTF_8.decode(bytes).0.replace("\r\n", "\n")
+    decode_noting_errors(bytes).0
+}
+
+fn decode_noting_errors(bytes: &[u8]) -> (String, bool) {
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    (text.replace("\r\n", "\n"), has_errors)
 }
 
 /// True if this part of a decoded file was not valid text. Zeros are a sign of UTF-16 without its mark.
