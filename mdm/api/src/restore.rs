@@ -35,6 +35,8 @@ pub struct RestoredVolume {
     pub name: String,
     pub volume_bytes: u64,
     pub data_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<String>,
 }
 
 impl RestoreOrder {
@@ -51,6 +53,7 @@ impl RestoreOrder {
             name: self.name.clone().unwrap_or_else(|| backup.volume().to_owned()),
             volume_bytes: backup.volume_bytes,
             data_bytes: backup.data_bytes,
+            identity: backup.identity.clone(),
         };
         self.volumes = chosen.into_iter().map(volume).collect();
         self.backup.clone_from(&named.id);

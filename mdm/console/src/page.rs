@@ -100,6 +100,7 @@ impl Page {
                 let query = |id: &str| Query::RoleChange(id.into(), GroupChange::Failover { cut, is_confirmed: false });
                 given.targets(verb).into_iter().map(query).collect()
             }
+            (Self::Form { verb, .. }, _) if verb.noun == "backup" => vec![Query::Backups],
             (Self::Form { verb, given }, _) => {
                 let objects: Vec<ObjectRef> =
                     given.targets(verb).into_iter().map(|id| ObjectRef(id.to_owned())).collect();
@@ -164,6 +165,11 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_form_of_a_restore_asks_for_the_backups_whose_set_it_shows() {
+        assert_eq!(Page::of("/do/backup/restore", "backup=db/1").unwrap().queries(), [Query::Backups]);
+    }
 
     #[test]
     fn paths_lead_to_pages_and_others_nowhere() {

@@ -27,9 +27,9 @@ pub async fn verify(target: &Target, backup: &Backup, progress: &Progress) -> an
     progress.all_bytes.store(backup.size_bytes, Ordering::Relaxed);
     let damaged = reading(target, backup, progress, find(target, backup, progress)).await?;
     let Some(one) = damaged.iter().next() else { return Ok(()) };
-    let (place, count) = (Target::object(one), damaged.len());
-    let found =
-        format!("backup {}: {count} objects are damaged or missing, such as {}/{place}", backup.id(), target.url());
+    let place = Target::object(one);
+    let count = if damaged.len() == 1 { "1 object is".to_owned() } else { format!("{} objects are", damaged.len()) };
+    let found = format!("backup {}: {count} damaged or missing, such as {}/{place}", backup.id(), target.url());
     note(target, damaged).await.with_context(|| {
         format!("{found}. The next backup will not write them again, since this could not be recorded")
     })?;

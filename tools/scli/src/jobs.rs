@@ -89,6 +89,10 @@ pub async fn run(
         error.context(format!("job {id} continues: see `scli job show {id}`, or end it with `scli job cancel {id}`"))
     })?;
     jobs.iter().flat_map(|job| &job.notes).for_each(|note| eprintln!("scli: {}", mdm_api::text::printable(note)));
+    if jobs.iter().any(|job| job.state != JobState::Done) {
+        let made = jobs.iter().filter(|job| job.state == JobState::Done).filter_map(|job| job.backup.as_ref());
+        made.for_each(|id| eprintln!("scli: backup {id} was made, but its set is incomplete"));
+    }
     // The other restores of a set only repeat the reason of the first that failed.
     match jobs.iter().filter(|job| job.state != JobState::Done).min_by_key(|job| job.detail.len()) {
         None => Ok(all_done(&jobs)),

@@ -99,7 +99,7 @@ fn set_policy(v: &Values) -> Made {
 fn restore(v: &Values) -> Made {
     let (name, only) = (v.text_opt("name"), v.texts("only"));
     if name.is_some() == v.flag("replace") || name.is_some() && !only.is_empty() {
-        let remedy = "give either --name for a new volume, or --replace and perhaps --only";
+        let remedy = "either give the name of a new volume, or choose to replace the present ones";
         return Err(CommandError::new(E::InvalidArgument, "It is not clear which volumes to restore to", remedy));
     }
     let (store, storage_pool) = (v.text_opt("from").unwrap_or_default(), v.text_opt("storage-pool").map(ObjectRef));

@@ -1,6 +1,7 @@
 //! What an action will do to which volumes, said before it is done.
 
 use maud::{Html, html};
+use mdm_api::catalogue::ListedBackup;
 use mdm_api::command::SystemView;
 use mdm_api::model::{Mapping, SdcKind, Volume};
 use mdm_api::restore::members_of;
@@ -63,12 +64,16 @@ fn of_restore(seen: &Seen<'_>, store: Option<&str>, targets: &[&str]) -> Html {
         let named = own.backups.iter().find(|backup| targets.contains(&backup.id.as_str()))?;
         Some(members_of(named, &own.backups))
     });
-    let present = |name| seen.view.volumes.iter().find(|volume| volume.name == name && !volume.removing);
+    let present = |backup: &ListedBackup| {
+        let volumes = || seen.view.volumes.iter().filter(|volume| volume.needs_protection());
+        let is_renamed = |volume: &&Volume| Some(volume.identity(seen.view.system.id).to_string()) == backup.identity;
+        volumes().find(|volume| volume.name == backup.volume()).or_else(|| volumes().find(is_renamed))
+    };
     html! {
         @for backup in sets.take(1).flatten() {
             li {
                 "With Replace, "
-                @match present(backup.volume()) {
+                @match present(backup) {
                     Some(volume) => {
                         (links::volume(seen.view, volume.id)) " gets back its content of " (date(backup.taken_s))
                         ". Its present data goes to the trash." (must_unmap(seen.view, volume))

@@ -1,6 +1,6 @@
 //! Applications: the volumes that one container, Compose project, service, pod or VM uses. A policy takes them at one moment (I64).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::backup_set::SET_VOLUMES_MAX;
 use mdm_api::file_system::{UserKind, VolumeUser};
@@ -14,7 +14,7 @@ use crate::{Observed, State};
 pub(crate) struct Application<'a> {
     /// At most [`SET_VOLUMES_MAX`].
     pub(crate) volumes: Vec<&'a Volume>,
-    /// False if no user of them is known. They then have only their host in common, and may serve several applications.
+    /// False if no running user of them is known. They may then serve several applications, or be only a part of one.
     pub(crate) is_known: bool,
 }
 
@@ -56,23 +56,26 @@ pub(crate) fn applications<'a>(
     volumes: &[&'a Volume],
 ) -> Vec<Application<'a>> {
     let (mut groups, mut first_with) = (Groups((0..volumes.len()).collect()), BTreeMap::new());
-    let mut is_known = Vec::new();
+    let mut known = Vec::new();
     for (at, volume) in volumes.iter().enumerate() {
         let mut ties = Vec::from_iter(Tie::known(observed, volume));
-        is_known.push(!ties.is_empty());
-        if ties.is_empty() {
+        let is_running = observed.file_systems.users_of(volume.id).any(|(_, user)| !user.is_stopped);
+        if is_running || volume.labels.contains_key(GUEST_LABEL) {
+            known.push(at);
+        } else {
             ties.extend(state.writers_of(volume).map(Tie::Host));
         }
         for tie in ties {
             groups.join(*first_with.entry(tie).or_insert(at), at);
         }
     }
+    let known = BTreeSet::from_iter(known.into_iter().map(|at| groups.first_of(at)));
     let mut members: BTreeMap<usize, Vec<&Volume>> = BTreeMap::new();
     for (at, volume) in volumes.iter().enumerate() {
         members.entry(groups.first_of(at)).or_default().push(volume);
     }
     let parts = members.iter().flat_map(|(first, all)| all.chunks(SET_VOLUMES_MAX).map(move |part| (*first, part)));
-    parts.map(|(first, part)| Application { volumes: part.to_vec(), is_known: is_known[first] }).collect()
+    parts.map(|(first, part)| Application { volumes: part.to_vec(), is_known: known.contains(&first) }).collect()
 }
 
 /// Disjoint sets of positions. Each points to an earlier one of its set, and the first to itself.

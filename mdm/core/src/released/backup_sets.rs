@@ -30,7 +30,13 @@ fn commands() -> [(&'static str, Command); 6] {
         name: Some(text("copy")),
         only: vec![text("db")],
         storage_pool: Some("fast".into()),
-        volumes: vec![RestoredVolume { backup: text("db/1"), name: text("db"), volume_bytes: 4, data_bytes: Some(3) }],
+        volumes: vec![RestoredVolume {
+            backup: text("db/1"),
+            name: text("db"),
+            volume_bytes: 4,
+            data_bytes: Some(3),
+            identity: None,
+        }],
     };
     let update = PolicyUpdate { verifies: Some(false), skips_verification: true, ..PolicyUpdate::default() };
     let set = PlannedSet { volumes: vec![VOLUME], absent: vec![VolumeId(11)], unsynced: vec![VOLUME] };

@@ -232,7 +232,7 @@ async fn a_file_that_the_disk_cannot_read_is_written_again() {
     // This file has a size, and reading it gives EIO.
     std::os::unix::fs::symlink("/sys/devices/system/cpu/power/autosuspend_delay_ms", &path).unwrap();
     let found = backup::verify::verify(&series.target, &series.backups[0], &Progress::default()).await.unwrap_err();
-    assert!(found.to_string().contains("1 objects are damaged"), "{found:#}");
+    assert!(found.to_string().contains("1 object is damaged"), "{found:#}");
     series.back_up(&[]).await;
     series.check().await;
 }

@@ -16,6 +16,7 @@ use crate::world::World;
 struct Cut {
     /// The volume's place in the plan.
     place: u8,
+    taken: Revision,
     /// Moments of the history: when it did not exist yet, and when it was complete.
     begun: u64,
     done: Option<u64>,
@@ -39,8 +40,12 @@ impl Contents {
         let Some(state) = world.state() else { return };
         for (volume, origin) in state.volumes().values().filter_map(|volume| Some((volume, volume.origin?))) {
             if let Some(place) = world.core.directory.volumes.iter().position(|own| *own == origin.volume) {
-                let cut =
-                    self.cuts.entry(volume.id).or_insert(Cut { place: place as u8, begun: self.observed, done: None });
+                let cut = self.cuts.entry(volume.id).or_insert(Cut {
+                    place: place as u8,
+                    taken: origin.taken,
+                    begun: self.observed,
+                    done: None,
+                });
                 cut.done = cut.done.or(volume.cut.is_none().then_some(now));
                 self.roots.entry(volume.id).or_insert(volume.id);
                 if policy_of_snapshot(volume).is_some() {
@@ -76,6 +81,10 @@ impl Contents {
         }
         // I64: the volumes of a set show one moment together.
         for set in world.core.backup_store.sets.values().chain(self.moments.values()) {
+            // Two revisions in a row seldom have a write between them.
+            if BTreeSet::from_iter(set.iter().filter_map(|id| Some(self.cuts.get(id)?.taken))).len() > 1 {
+                return Err(format!("I64: the set {set:?} was taken in several revisions"));
+            }
             let cells = Vec::from_iter(set.iter().filter_map(|id| found.get(id)).flatten().copied());
             check_cut(&world.core.history, &cells).map_err(|text| format!("I64: the set {set:?}: {text}"))?;
         }

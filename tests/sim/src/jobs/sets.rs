@@ -56,7 +56,7 @@ impl Scenario<'_> {
             self.replaced.push((clone.id, clone.vtree));
             let (backup, name, volume_bytes) =
                 (self.rng.pick(backups).to_string(), clone.name.clone(), clone.size_bytes);
-            order.volumes.push(RestoredVolume { backup, name, volume_bytes, data_bytes: None });
+            order.volumes.push(RestoredVolume { backup, name, volume_bytes, ..RestoredVolume::default() });
         }
         Ok(JobOrder::RestoreSet(Box::new(order)))
     }

@@ -76,7 +76,7 @@ pub fn command() -> Command {
                 .arg(
                     Arg::new("name")
                         .long("name")
-                        .required_unless_present_any(["to-file", "replace"])
+                        .required_unless_present_any(["to-file", "replace", "only"])
                         .help("Name of the new volume"),
                 )
                 .arg(Arg::new("replace").long("replace").action(ArgAction::SetTrue).help(

@@ -7,7 +7,7 @@ use ::backup::target::Target;
 use anyhow::{Context, bail, ensure};
 use clap::ArgMatches;
 use mdm_api::catalogue::CataloguePage;
-use mdm_api::command::{AdminCommand, Query, QueryAnswer, SystemView};
+use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::feature::Feature;
 use mdm_api::job::JobOrder;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::NOUN;
 use crate::args::values;
 use crate::ask::{self, Outcome};
-use crate::host::Host;
+use crate::host::{Host, find};
 use crate::jobs;
 use crate::output::{self, Format};
 use crate::session::{Place, QUERY_TIMEOUT, Session};
@@ -28,18 +28,19 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// True if the managers know the named store, and the verb needs no more than that.
 pub(super) async fn can_run(matches: &ArgMatches, verb: &str, given: &ArgMatches, store: &str) -> bool {
-    let needs_store =
-        verb != "list" && (verb != "restore" || given.contains_id("to-file")) || given.contains_id("key-file");
+    let needs_store = !["list", "add"].contains(&verb) && (verb != "restore" || given.contains_id("to-file"))
+        || given.contains_id("key-file");
     let Some(session) = Session::open(matches).ok().filter(|_| !needs_store) else { return false };
     let has_store =
         |view: SystemView| view.extra.backup_stores.iter().any(|own| own.name == store && !own.clients.is_empty());
     ask::system_view(&session).await.is_ok_and(has_store)
 }
 
-/// Lists the backups of the named stores, or restores one of them.
+/// Lists the backups of the named stores, makes some, or restores some.
 pub(super) async fn run(matches: &ArgMatches, verb: &str, given: &ArgMatches, format: Format) -> anyhow::Result<()> {
     let session = Session::open(matches).context("without a login, name the store with --from")?;
-    let (view, store) = (ask::system_view(&session).await?, given.get_one::<String>("from"));
+    let (view, store) =
+        (ask::system_view(&session).await?, given.get_one::<String>(if verb == "add" { "to" } else { "from" }));
     demand_sets(&view).context("name the store with --from")?;
     if verb == "list" {
         let QueryAnswer::Backups(mut catalogues) = ask::query(&session, Query::Backups).await? else {
@@ -52,11 +53,27 @@ pub(super) async fn run(matches: &ArgMatches, verb: &str, given: &ArgMatches, fo
         }
         return output::print_list("backup list", &mdm_view::backups::of_stores(&catalogues), format);
     }
-    let order = JobOrder::RestoreSet(Box::new(restore_order(given, store)?));
+    let order = match store.filter(|_| verb == "add") {
+        Some(store) => backup_order(&view, given, store.clone())?,
+        None => JobOrder::RestoreSet(Box::new(restore_order(given, store)?)),
+    };
     match jobs::run(&session, order, Host::find(&view).ok().map(|host| host.sdc), given).await? {
         Outcome::Done { text, fields } => output::print_done(&text, &fields, format),
         _ => bail!("unexpected outcome"),
     }
+}
+
+/// The backups that the command line asks for.
+pub(super) fn backup_order(view: &SystemView, given: &ArgMatches, store: String) -> anyhow::Result<JobOrder> {
+    let names = given.get_many::<String>("volume").into_iter().flatten();
+    let volumes = names.map(|name| Ok(ObjectRef(find(view, name)?.id.to_string())));
+    let mut volumes: Vec<ObjectRef> = volumes.collect::<anyhow::Result<_>>()?;
+    let (keep, is_new_store) = (given.get_one::<u32>("keep").copied(), given.get_flag("new-store"));
+    if volumes.len() > 1 {
+        demand_sets(view)?;
+        return Ok(JobOrder::BackupSet { volumes, store, keep, is_new_store });
+    }
+    Ok(JobOrder::Backup { volume: volumes.remove(0), store, keep, is_new_store })
 }
 
 /// The restore that the command line asks for, from this named store.

@@ -29,7 +29,7 @@ use sdc_api::{BackupStore, LocalAnswer, LocalErrorCode, LocalRequest};
 
 pub use self::command::command;
 use crate::ask::{self, Outcome};
-use crate::host::{Host, find};
+use crate::host::Host;
 use crate::jobs;
 use crate::mount;
 use crate::output::{self, Format};
@@ -71,17 +71,7 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         return output::print_done(&format!("{url} has format 2: backups store only the changed pages."), &[], format);
     }
     if verb == "add" {
-        let order = |view: &SystemView, store| {
-            let names = given.get_many::<String>("volume").into_iter().flatten();
-            let volumes = names.map(|name| Ok(ObjectRef(find(view, name)?.id.to_string())));
-            let mut volumes: Vec<ObjectRef> = volumes.collect::<anyhow::Result<_>>()?;
-            let (keep, is_new_store) = (given.get_one::<u32>("keep").copied(), given.get_flag("new-store"));
-            if volumes.len() > 1 {
-                managers::demand_sets(view)?;
-                return Ok(JobOrder::BackupSet { volumes, store, keep, is_new_store });
-            }
-            Ok(JobOrder::Backup { volume: volumes.remove(0), store, keep, is_new_store })
-        };
+        let order = |view: &SystemView, store| managers::backup_order(view, given, store);
         return store.run_job(&Session::open(matches)?, order, given, format).await;
     }
     if verb == "restore" && given.get_flag("replace") {

@@ -1,6 +1,6 @@
 //! The leader's part in the order of a restore: it finds the backups, and refuses what the volumes' users or the pool's space forbid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::catalogue::ListedBackup;
 use mdm_api::command::AdminCommand as Admin;
@@ -11,6 +11,7 @@ use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::Volume;
 use mdm_api::restore::{RestoreOrder, has_name};
 use mdm_api::text::{printable, size};
+use mdm_api::trash::FULL_PERCENT;
 
 use super::refuse;
 use crate::observed::room::room;
@@ -19,6 +20,9 @@ use crate::observed::trash::{trash_bytes, use_of};
 use crate::observed::volume_use::volume_use;
 use crate::replicated::names::{client_name, named};
 use crate::{Observed, State};
+
+/// A replacement may fill a pool so far. The rest is a margin for estimates, and for writes meanwhile.
+const REPLACEMENT_PERCENT: u64 = FULL_PERCENT - 5;
 
 /// The command as it is logged. The log refuses an order whose backup is unknown.
 pub(crate) fn admit(state: &State, observed: &Observed, mut command: Admin) -> Result<Admin, CommandError> {
@@ -30,10 +34,16 @@ pub(crate) fn admit(state: &State, observed: &Observed, mut command: Admin) -> R
         order.store.clone_from(store);
         order.choose(named, all)?;
     }
+    if let JobOrder::RestoreSet(order) = job
+        && order.replaces()
+    {
+        follow_renames(state, order)?;
+    }
     if let JobOrder::RestoreSet(order) = &*job
         && state.running_job_with(job).is_none()
     {
         check_unused(state, observed, order)?;
+        check_whole(state, observed, order)?;
         check_space(state, observed, order)?;
     }
     Ok(command)
@@ -65,9 +75,56 @@ fn find<'a>(state: &State, observed: &'a Observed, order: &RestoreOrder) -> Resu
         && all().all(|(_, backup, _)| is_own(backup) || backup.identity != newest.1.identity);
     if !is_plain {
         let message = format!("Several volumes, stores or systems have backups of '{}'", order.backup);
-        return refuse(ErrorCode::InvalidArgument, message, "give the id of one: `scli backup list` shows them");
+        let remedy = format!("give an id from `scli backup list`, such as {} in the store {}", newest.1.id, newest.0);
+        return refuse(ErrorCode::InvalidArgument, message, remedy);
     }
     Ok(Some(newest))
+}
+
+/// A volume that was renamed since its backup is replaced under its present name. If another one has its old name, the user must choose.
+fn follow_renames(state: &State, order: &mut RestoreOrder) -> Result<(), CommandError> {
+    let present = Vec::from_iter(state.volumes.values().filter(|volume| volume.needs_protection()));
+    let by_identity = BTreeMap::from_iter(present.iter().map(|own| (state.identity_of(own).to_string(), &own.name)));
+    for volume in &mut order.volumes {
+        let renamed = volume.identity.as_ref().and_then(|identity| by_identity.get(identity));
+        let Some(new_name) = renamed.filter(|name| ***name != volume.name) else { continue };
+        if state.volume_named(&volume.name).is_none() {
+            volume.name.clone_from(new_name);
+        } else if order.only.is_empty() {
+            let name = &volume.name;
+            let message = format!(
+                "Backup {} is of the volume that is now called {new_name}, and {name} is another one",
+                volume.backup
+            );
+            let remedy =
+                format!("to replace {new_name}, rename {name} first; to replace {name}, name the volumes with --only");
+            return refuse(ErrorCode::VolumeNameInUse, message, remedy);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to put back only some of a container's volumes that have backups in the store, unless the user has named them.
+fn check_whole(state: &State, observed: &Observed, order: &RestoreOrder) -> Result<(), CommandError> {
+    let users_of = |volume: &Volume| observed.file_systems.users_of(volume.id).map(|(sdc, user)| (sdc, user.title()));
+    let present = Vec::from_iter(order.volumes.iter().filter_map(|volume| state.volume_named(&volume.name)));
+    let users = BTreeSet::from_iter(present.iter().flat_map(|volume| users_of(volume)));
+    if !order.replaces() || !order.only.is_empty() || users.is_empty() {
+        return Ok(());
+    }
+    let is_left_out = |volume: &&Volume| {
+        volume.needs_protection()
+            && volume.extra.backups.contains_key(&order.store)
+            && present.iter().all(|own| own.id != volume.id)
+    };
+    let shared = |volume: &Volume| users_of(volume).find(|user| users.contains(user));
+    let mut left_out = state.volumes.values().filter(is_left_out);
+    let Some((other, (_, user))) = left_out.find_map(|volume| Some((&volume.name, shared(volume)?))) else {
+        return Ok(());
+    };
+    let message =
+        format!("The {user} also uses the volume {other}, which is not in the set of backup {}", order.backup);
+    refuse(ErrorCode::WrongState, message, "choose another backup, or name the volumes to replace with --only")
 }
 
 /// Names all who must be stopped. The log would name only one host.
@@ -98,16 +155,18 @@ fn check_unused(state: &State, observed: &Observed, order: &RestoreOrder) -> Res
     refuse(ErrorCode::VolumeMapped, message, "stop their users or unmap them, or choose volumes with --only")
 }
 
-/// The restored data needs space beside the present data.
+/// The restored data needs space beside the present data, and a pool that is nearly full would delete that from its trash at once.
 fn check_space(state: &State, observed: &Observed, order: &RestoreOrder) -> Result<(), CommandError> {
     if order.volumes.is_empty() {
         return Ok(());
     }
     let (uses, mut needed) = (volume_use(state, observed), BTreeMap::<StoragePoolId, u64>::new());
     let data_of = |volume: &Volume| use_of(&uses, volume.id).own_bytes + use_of(&uses, volume.id).shared_bytes;
+    let mut with_trash = BTreeSet::new();
     for volume in &order.volumes {
         let Ok(pool) = state.pool_of_restore(order, &volume.name) else { return Ok(()) };
         let present = state.volume_named(&volume.name);
+        with_trash.extend(present.map(|present| present.pool));
         // The present data is the best guess for a backup of an earlier release.
         let data_bytes = volume.data_bytes.or(present.map(data_of)).unwrap_or(0);
         let is_begun = |own: &&Volume| own.pool == pool && own.labels.get(RESTORING_LABEL) == Some(&volume.backup);
@@ -118,14 +177,19 @@ fn check_space(state: &State, observed: &Observed, order: &RestoreOrder) -> Resu
     let survey = Survey::of(state, observed);
     for (pool, needed) in needed.into_iter().map(|(pool, bytes)| (&state.pools[&pool], bytes)) {
         let room = room(&survey, pool);
+        let kept_percent = if with_trash.contains(&pool.id) { 100 - REPLACEMENT_PERCENT } else { 0 };
         let free_bytes = room.free_bytes + trash_bytes(state, observed, &survey, pool);
+        let free_bytes = free_bytes.saturating_sub(room.capacity_bytes / 100 * kept_percent);
         // The log refuses a pool without devices, in better words.
         if room.capacity_bytes > 0 && needed > free_bytes {
             let (name, needed, free) = (&pool.name, size(needed), size(free_bytes));
+            let limit =
+                (kept_percent > 0).then(|| format!(" below {REPLACEMENT_PERCENT} %, where it still keeps a trash"));
+            let limit = limit.unwrap_or_default();
             let message = format!(
-                "The restore needs {needed} beside the present data, but storage pool '{name}' has {free} free"
+                "The restore needs {needed} beside the present data, but storage pool '{name}' has {free} free{limit}"
             );
-            let remedy = "add devices, remove what is not needed, or choose another pool with --storage-pool";
+            let remedy = "add devices, choose another pool with --storage-pool, or remove volumes: those of the set are created again";
             return refuse(ErrorCode::VolumeTooLarge, message, remedy);
         }
     }

@@ -72,18 +72,21 @@ impl Batch {
             return Self::default();
         }
         let mut survey = Survey::new(planner, record);
-        let mut turns =
-            Vec::from_iter(applications(state, observed, &served).iter().filter_map(|own| survey.turn(own)));
+        let applications = applications(state, observed, &served);
+        let mut turns = Vec::from_iter(applications.iter().filter_map(|own| survey.turn(own)));
         // A snapshot that waits for a runner grows old. It is worth that only if the whole run then shows one moment.
         if turns.iter().map(Turn::size).sum::<usize>() > SET_VOLUMES_MAX || !turns.iter().any(|turn| turn.is_ready) {
             turns.retain(|turn| turn.is_ready);
         }
-        Self { sets: fill(turns), blocked: survey.blocked }
+        let unknown = applications.iter().filter(|own| !own.is_known && served.len() <= SET_VOLUMES_MAX);
+        let unknown = Vec::from_iter(unknown.flat_map(|own| &own.volumes).map(|volume| volume.id));
+        Self { sets: fill(turns, &unknown), blocked: survey.blocked }
     }
 }
 
-/// The sets of the first applications that fit in a batch. One that has failed is taken alone.
-fn fill(mut turns: Vec<Turn>) -> Vec<PlannedSet> {
+/// The sets of the first applications that fit in a batch. One that has failed is taken alone. The set of the other volumes is
+/// incomplete without one of `expected`, so that retention keeps an earlier one that has them all.
+fn fill(mut turns: Vec<Turn>, expected: &[VolumeId]) -> Vec<PlannedSet> {
     if turns.iter().all(|turn| turn.is_retry) {
         turns.truncate(1);
     } else {
@@ -99,6 +102,9 @@ fn fill(mut turns: Vec<Turn>) -> Vec<PlannedSet> {
             unknown.volumes.extend(turn.set.volumes);
             unknown.absent.extend(turn.set.absent);
         }
+    }
+    if !expected.is_empty() {
+        unknown.absent = expected.iter().copied().filter(|volume| !unknown.volumes.contains(volume)).collect();
     }
     sets.extend((!unknown.volumes.is_empty()).then_some(unknown));
     sets

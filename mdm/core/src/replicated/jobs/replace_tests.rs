@@ -14,6 +14,8 @@ use mdm_api::trash::TrashCommand;
 
 use super::site::{Site, succeed};
 use crate::answers::admit::restores;
+use crate::observed::room::room;
+use crate::observed::survey::Survey;
 use crate::testing::{GIB, code, id};
 
 fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -26,6 +28,7 @@ fn order(names: &[&str], data_bytes: u64) -> JobOrder {
         name: (*name).to_owned(),
         volume_bytes: 2 << 20,
         data_bytes: Some(data_bytes),
+        identity: None,
     };
     let (store, volumes) = ("nas".to_owned(), names.iter().map(volume).collect());
     JobOrder::RestoreSet(Box::new(RestoreOrder { store, volumes, ..RestoreOrder::default() }))
@@ -141,6 +144,58 @@ fn a_replacement_is_refused_at_the_start_for_its_users_for_space_and_without_a_t
     site.admin(Admin::Trash(TrashCommand::KeepFor { storage_pool, keep_s: 0 })).unwrap();
     assert_eq!(code(site.admin(start(&["data"], 0))), ErrorCode::WrongState);
     assert_eq!(site.names(), ["data", "db", "wal"]);
+}
+
+/// The names under which the leader would restore the order's volumes.
+fn admitted(site: &Site, order: &RestoreOrder) -> Result<Vec<String>, String> {
+    let command = Admin::StartJob { order: JobOrder::RestoreSet(order.clone().into()), sdc: None };
+    match restores::admit(site.state(), &site.live.observed, command).map_err(|error| error.message)? {
+        Admin::StartJob { order: JobOrder::RestoreSet(order), .. } => {
+            Ok(order.volumes.into_iter().map(|own| own.name).collect())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+fn restore_order(names: &[&str], data_bytes: u64) -> RestoreOrder {
+    let JobOrder::RestoreSet(order) = order(names, data_bytes) else { unreachable!() };
+    *order
+}
+
+#[test]
+fn a_replacement_is_refused_if_the_pool_would_delete_the_old_data_from_its_trash() {
+    let (site, [data, _]) = site();
+    let pool = &site.state().pools[&site.state().volumes()[&data].pool];
+    let capacity_bytes = room(&Survey::of(site.state(), &site.live.observed), pool).capacity_bytes;
+    let of_percent = |percent| admitted(&site, &restore_order(&["data"], capacity_bytes / 100 * percent));
+    assert!(of_percent(80).is_ok() && of_percent(91).unwrap_err().contains("where it still keeps a trash"));
+}
+
+#[test]
+fn a_renamed_volume_is_replaced_in_place_and_a_stranger_with_its_old_name_only_on_request() {
+    let (mut site, [data, _]) = site();
+    let mut order = restore_order(&["data", "wal"], 0);
+    order.volumes[0].identity = Some(site.state().identity_of(&site.state().volumes()[&data]).to_string());
+    site.admin(Admin::RenameVolume { volume: "data".into(), name: "orders".to_owned() }).unwrap();
+    assert_eq!(admitted(&site, &order).unwrap(), ["orders", "wal"]);
+    site.add_volume("data", &[]);
+    assert!(admitted(&site, &order).unwrap_err().contains("is now called orders, and data is another one"));
+    order.only = vec!["data".to_owned(), "wal".to_owned()];
+    assert_eq!(admitted(&site, &order).unwrap(), ["data", "wal"]);
+}
+
+#[test]
+fn a_container_gets_only_some_of_its_backed_up_volumes_back_only_on_request() {
+    let (mut site, volumes) = site();
+    let mut order = restore_order(&["data"], 0);
+    site.report_stopped("shop", &volumes);
+    assert!(admitted(&site, &order).is_ok(), "a volume without backups may be a cache");
+    site.start(JobOrder::Backup { volume: "wal".into(), store: "nas".to_owned(), keep: None, is_new_store: false });
+    site.pass(10);
+    site.report_stopped("shop", &volumes);
+    assert!(admitted(&site, &order).unwrap_err().contains("container shop also uses the volume wal"));
+    order.only.push("data".to_owned());
+    assert!(admitted(&site, &order).is_ok());
 }
 
 #[test]

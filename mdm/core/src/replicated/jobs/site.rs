@@ -125,7 +125,16 @@ impl Site {
 
     /// The first client's host reports that this container or service uses the volumes.
     pub(crate) fn report_user(&mut self, kind: UserKind, name: &str, volumes: &[VolumeId]) {
-        let users = Users::of(vec![VolumeUser::new(kind, name, false)]);
+        self.report_users(VolumeUser::new(kind, name, false), volumes);
+    }
+
+    /// The same for a container that is stopped.
+    pub(crate) fn report_stopped(&mut self, name: &str, volumes: &[VolumeId]) {
+        self.report_users(VolumeUser::new(UserKind::Container, name, true), volumes);
+    }
+
+    fn report_users(&mut self, user: VolumeUser, volumes: &[VolumeId]) {
+        let users = Users::of(vec![user]);
         let volumes = volumes.iter().map(|volume| VolumeReport::new(*volume, None, Some(users.clone()))).collect();
         let (report, live) = (HostReport { sdc: self.clients[0], volumes }, &mut self.live);
         file_systems::report(&live.world.state, &mut live.observed, Reporter::Account(None), report, live.now);

@@ -162,6 +162,30 @@ fn a_volume_that_no_client_can_back_up_leaves_its_set_incomplete() {
 }
 
 #[test]
+fn a_stopped_container_takes_no_volume_out_of_its_set() {
+    let mut site = Site::new();
+    let wal = site.add_volume("wal", &[]);
+    site.report_stopped("look", &[wal]);
+    add_policy(&mut site, Some("nas"));
+    site.answer = |_| None;
+    run(&mut site);
+    site.pass(5);
+    assert_eq!(sets(&site), ["db wal".to_owned()].into());
+}
+
+#[test]
+fn a_busy_volume_of_another_host_leaves_the_set_of_a_small_policy_incomplete() {
+    let mut site = Site::new();
+    site.add_volume("wal", &[]);
+    add_policy(&mut site, Some("nas"));
+    site.answer = |_| None;
+    site.start(JobOrder::Backup { volume: "wal".into(), store: "nas".to_owned(), keep: None, is_new_store: false });
+    run(&mut site);
+    site.pass(5);
+    assert_eq!(sets(&site), ["db wal".to_owned()].into());
+}
+
+#[test]
 fn each_level_of_retention_keeps_the_same_moments_of_a_volume_that_joined_later() {
     let mut site = Site::new();
     add_policy(&mut site, None);

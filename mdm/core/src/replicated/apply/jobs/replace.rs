@@ -233,7 +233,9 @@ fn replaced_labels(present: &Volume, restored: &Labels) -> Labels {
     let has_own_policy = |key: &str| CONTAINER_POLICY_LABELS.contains(&key) && present.labels.contains_key(key);
     // A volume that was created again gets the policies that its original had by name.
     let is_heritage = |key: &str| {
-        [ATTACHED_POLICIES_LABEL, ORIGINAL_NAME_LABEL].contains(&key) && restored.contains_key(ATTACHED_POLICIES_LABEL)
+        [ATTACHED_POLICIES_LABEL, ORIGINAL_NAME_LABEL].contains(&key)
+            && restored.contains_key(ATTACHED_POLICIES_LABEL)
+            && restored.get(ORIGINAL_NAME_LABEL) == Some(&present.name)
     };
     let kept = present.labels.iter().filter(|(key, _)| !is_of_content(key));
     let taken = restored
