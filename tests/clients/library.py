@@ -230,7 +230,11 @@ class Servers(Case):
         devices.set_media_type(made["id"], "SSD")
         self.assertEqual(devices.query_selected_statistics(["capacityInUseInKb"])[made["id"]]["capacityInUseInKb"], 0)
         devices.delete(made["id"])
-        self.assertNotIn("disk2", system.names("device"))
+        # It stays in the list until it is erased.
+        deadline = time.monotonic() + 300
+        while "disk2" in system.names("device"):
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.2)
 
 
 class Nvme(Case):

@@ -22,6 +22,7 @@
 //! | [`gaps`] | the longest time without a completion |
 //! | [`copies`] | reading every copy of every block |
 //! | [`file_system`] | a file system on a file, for devices that are slow, full or broken |
+//! | [`blocked`] | a file that does not answer |
 //! | [`clocks`] | a clock for each daemon, to be set while it runs |
 //! | [`hostile`] | listening ports, and bytes that nobody should send |
 //! | [`hosts`], [`document`] | three hosts in namespaces, each with its systemd, and the installation guide that is carried out on them |
@@ -32,6 +33,7 @@
 //! Always true: only processes of the run's own system are signalled; whatever a run made is gone when it ends, however
 //! it ends; a run that fails shows the last words of every daemon.
 
+pub mod blocked;
 pub mod blocks;
 pub mod clocks;
 pub mod copies;

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use cluster::blocked::BlockedFile;
 use cluster::nbd::Client;
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const VOLUME_BYTES: u64 = 8 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -133,27 +134,11 @@ impl JobCommand<'_> {
     }
 }
 
-/// A block of a backup, replaced by a pipe: whoever restores the backup waits there for ever.
-struct HeldBlock {
-    path: PathBuf,
-    aside: PathBuf,
-}
-
-impl HeldBlock {
-    fn in_store(store: &Path) -> anyhow::Result<Self> {
-        // Lists of blocks are smaller.
-        let blocks = shell::run(Command::new("find").arg(store.join("objects")).args(["-type", "f", "-size", "+16k"]))?;
-        let path = PathBuf::from(blocks.lines().next().context("the store has no block")?);
-        let aside = path.with_extension("aside");
-        std::fs::rename(&path, &aside)?;
-        shell::run(Command::new("mkfifo").arg(&path))?;
-        Ok(Self { path, aside })
-    }
-
-    /// For those who come later.
-    fn put_back(self) -> anyhow::Result<()> {
-        Ok(std::fs::rename(self.aside, self.path)?)
-    }
+/// Whoever restores the store's backup waits at one of its blocks.
+fn hold_block(store: &Path) -> anyhow::Result<BlockedFile> {
+    // Lists of blocks are smaller.
+    let blocks = shell::run(Command::new("find").arg(store.join("objects")).args(["-type", "f", "-size", "+16k"]))?;
+    BlockedFile::cover(PathBuf::from(blocks.lines().next().context("the store has no block")?))
 }
 
 fn list(system: &System, arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
@@ -183,12 +168,15 @@ fn with_data(body: impl FnOnce(&System, &[u8]) -> anyhow::Result<()>) -> anyhow:
 
 #[test]
 fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing_else() {
+    if harness::skip_without_root() {
+        return;
+    }
     with_data(|system, content| {
         let folder = tempfile::tempdir()?;
         let target = &format!("file://{}", folder.path().display());
         system.scli(&["volume", "label", "data", "--key", "docker.name", "--value", "data"])?;
         system.scli(&["backup", "add", "data", "--to", target])?;
-        let held = HeldBlock::in_store(folder.path())?;
+        let held = hold_block(folder.path())?;
 
         let arguments = &["backup", "restore", "data", "--from", target, "--name", "copy"];
         let restore =
@@ -212,11 +200,11 @@ fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing
         begun?;
         ensure!(!image.exists(), "an incomplete file has its name");
 
-        held.put_back()?;
+        held.uncover()?;
         system.scli(&to_file)?;
         ensure!(std::fs::read(&image)? == content && !unfinished.exists(), "the file is what was backed up");
 
-        // The job's runner still waits at the pipe.
+        // The job's runner still waits at that block.
         system.kill("sdc1")?;
         system.start("sdc1")?;
         system.nbd("data")?;
@@ -224,10 +212,9 @@ fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing
         let volumes = volumes_of(system)?;
         ensure!(names(&volumes) == ["data", "copy"], "{volumes:#?}");
         let labels = &volumes[1]["labels"];
-        ensure!(
-            labels.as_object().is_some_and(|labels| labels.len() == 1) && labels["docker.name"] == "copy",
-            "{labels}"
-        );
+        let expected =
+            json!({ "docker.name": "copy", "backup.original-name": "data", "backup.original-docker-name": "data" });
+        ensure!(*labels == expected, "{labels}");
         let mapped = volumes[1]["mapped_to"].as_array();
         ensure!(mapped.is_none_or(Vec::is_empty), "{volumes:#?}");
         system.scli(&["volume", "map", "copy", "--sdc", "sdc1"])?;

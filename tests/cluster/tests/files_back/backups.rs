@@ -3,15 +3,15 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 use backup::codec::Codec;
 use backup::target::Target;
+use cluster::blocked::BlockedFile;
 use cluster::running::{Running, refused};
 use cluster::{programs, shell};
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -135,25 +135,14 @@ fn a_killed_command_leaves_no_mount_and_the_next_one_removes_that_of_two_killed_
     });
 }
 
-/// Makes reads of an object wait for ever: whoever opens a pipe waits for its other end.
-fn block(object: &Path) -> anyhow::Result<()> {
-    fs::remove_file(object)?;
-    Ok(mknodat(CWD, object, FileType::Fifo, Mode::RUSR, 0)?)
-}
-
 fn wait_until_blocked(command: &Running) -> anyhow::Result<()> {
-    let opens_pipe = |thread: fs::DirEntry| {
-        fs::read_to_string(thread.path().join("wchan"))
-            .is_ok_and(|place| ["wait_for_partner", "fifo_open"].contains(&&*place))
-    };
-    let waits = || Ok(fs::read_dir(format!("/proc/{}/task", command.pid()))?.flatten().any(opens_pipe));
-    shell::wait_until("a read waits", harness::DEADLINE_MIN, waits)
+    shell::wait_until("a read waits", harness::DEADLINE_MIN, || BlockedFile::holds_up(command.pid()))
 }
 
 #[test]
 fn a_mount_ends_while_a_read_waits_for_the_store() {
     with_store(|store| {
-        block(&store.object_of_large()?)?;
+        let blocked = BlockedFile::cover(store.object_of_large()?)?;
         for signal in [Signal::INT, Signal::KILL] {
             let mut mounted = store.mount()?;
             let mut reader = Running::start(Command::new("md5sum").arg(store.point.join("large")))?;
@@ -164,14 +153,14 @@ fn a_mount_ends_while_a_read_waits_for_the_store() {
             ensure!(printed.contains("Input/output error"), "after {signal:?}: {printed}");
             mounted.wait_device_gone()?;
         }
-        Ok(())
+        blocked.uncover()
     });
 }
 
 #[test]
 fn a_command_ends_while_the_replay_of_the_journal_waits_for_the_store() {
     with_store(|store| {
-        block(&store.object_with(JOURNAL_MAGIC)?)?;
+        let blocked = BlockedFile::cover(store.object_with(JOURNAL_MAGIC)?)?;
         for signal in [Signal::INT, Signal::KILL] {
             let mut command = Running::start(store.scli(&["mount", "db"])?.arg(&store.point))?;
             wait_until_blocked(&command)?;
@@ -185,7 +174,7 @@ fn a_command_ends_while_the_replay_of_the_journal_waits_for_the_store() {
             shell::wait_until("both have ended", harness::DEADLINE_MIN, || Ok(fs::read_link(&mounter).is_err()))?;
             ensure!(mount_at(&store.point)?.is_none());
         }
-        Ok(())
+        blocked.uncover()
     });
 }
 
