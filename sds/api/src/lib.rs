@@ -6,6 +6,7 @@
 
 #![warn(missing_docs)]
 
+pub mod answer;
 pub mod block;
 pub mod blockmap;
 pub mod branches;

@@ -21,6 +21,7 @@ use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId};
 use mdm_api::model::{self, DeviceState};
 use mdm_api::usage::Latency;
+use sds_api::answer::Answer;
 use sds_api::block::AU_BYTES;
 use sds_replica::Recovered;
 use sds_store::error::FormatError;
@@ -554,7 +555,7 @@ impl Node {
         let Some(slot) = self.devices.get_mut(&device) else { return };
         let Stage::Loading { store, loading, .. } = &mut slot.stage else { return };
         match outcome {
-            Outcome::Entry { pg, result: Ok(entry), .. } => loading.arrived(pg, entry),
+            Outcome::Entry { pg, result: Ok(Answer::Entry(entry)), .. } => loading.arrived(pg, entry),
             Outcome::Entry { pg, seq, result: Err(error) } => {
                 if loading.lost(pg, seq) {
                     let text = format!("device {device}: entry {seq} of group {pg} is lost: {error}");

@@ -15,7 +15,6 @@ use sds_store::recovered::{Recovered, RecoveredEntry, RecoveredPg, Verdict};
 
 use crate::limits::{LOAD_TRIES, LOADS_IN_FLIGHT};
 use crate::stores::{OpenStore, Outcome};
-use crate::translate;
 
 /// Groups on their way from the journal into memory.
 pub(crate) struct Loading {
@@ -92,7 +91,18 @@ impl Loading {
     /// The verdict, which may have become worse, and the groups.
     pub(crate) fn finish(self) -> (Verdict, BTreeMap<PgId, replica::Recovered>) {
         let verdict = self.verdict;
-        (verdict, self.groups.into_iter().map(|(pg, group)| (pg, translate::recovered(group, verdict))).collect())
+        (verdict, self.groups.into_iter().map(|(pg, group)| (pg, recovered(group, verdict))).collect())
+    }
+}
+
+/// What the store has kept of a group, whose entries are all in memory.
+pub fn recovered(group: RecoveredPg, found: Verdict) -> replica::Recovered {
+    replica::Recovered {
+        promised: group.promise.unwrap_or_default(),
+        state: group.state,
+        committed: group.committed,
+        entries: group.entries.into_iter().map(|found| found.entry).collect(),
+        verdict: found.summary(),
     }
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::Answer;
 use sds_api::block::LayerSet;
-use sds_api::peer::PeerBody;
-use sds_api::peer::PeerMessage;
+use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_api::stripe::shard_group;
-use sds_replica::{Action as ReplicaAction, Event as ReplicaEvent, Replica, StoreDone};
+use sds_replica::{Action as ReplicaAction, Event as ReplicaEvent, Replica};
 
 use crate::action::{Action, Severity};
 use crate::configs::Scope;
@@ -170,7 +170,7 @@ impl Node {
     pub(crate) fn store_outcome(&mut self, device: DeviceId, outcome: Outcome, out: &mut Vec<Action>) {
         match outcome {
             Outcome::Durable { pg, token } => {
-                self.step_replica(pg, device, ReplicaEvent::Store { token, result: Ok(StoreDone::Durable) }, out);
+                self.step_replica(pg, device, ReplicaEvent::Store { token, result: Ok(Answer::Done) }, out);
             }
             Outcome::Pack(task) => out.push(Action::Pack { device, task }),
             Outcome::Replica { pg, token, result } => {

@@ -10,18 +10,15 @@ use std::sync::Arc;
 
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, Piece, PieceContent, StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
 use sds_api::id_table::IdTable;
-use sds_api::store::LayerContent;
 use sds_api::store::{Request, Token};
-use sds_replica::StoreDone;
-use sds_store::action::Piece;
-use sds_store::action::{Action, Answer, Damage, PieceContent};
+use sds_store::action::{Action, Damage};
 use sds_store::counters::Space;
-use sds_store::error::StoreError;
 use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskRequest, OpId};
 use sds_store::layout::Geometry;
@@ -31,20 +28,19 @@ use sds_store::store::Store;
 
 use crate::limits::CAPTURES_MAX;
 use crate::shares::takes_copies;
-use crate::translate;
 
 /// What came out of a store.
 pub(crate) enum Outcome {
-    /// What a replica has asked for is durable.
+    /// A replica's append is durable.
     Durable { pg: PgId, token: Token },
     /// To be run beside the event loop.
     Pack(Box<PackTask>),
     /// For a replica.
-    Replica { pg: PgId, token: Token, result: Result<StoreDone, sds_replica::StoreError> },
+    Replica { pg: PgId, token: Token, result: StoreResult },
     /// A replica has read these blocks, and some of them are in stripes.
     Coded { pg: PgId, token: Token, layer: LayerKey, blocks: BlockRange, pieces: Vec<Piece> },
     /// For the stripes of the device.
-    Stripes { pg: PgId, ask: u64, result: Result<Answer, StoreError> },
+    Stripes { pg: PgId, ask: u64, result: StoreResult },
     /// The store wants the replica's state.
     WantState(PgId),
     /// A scrub found a bad block.
@@ -54,84 +50,34 @@ pub(crate) enum Outcome {
     /// A scrub found something else damaged.
     Damaged { damage: Damage },
     /// An entry that was read back while opening.
-    Entry { pg: PgId, seq: Seq, result: Result<Entry, StoreError> },
+    Entry { pg: PgId, seq: Seq, result: StoreResult },
     /// The copies are in line with their peers, and the verdict of the opening is cleared.
     VerdictCleared,
     /// The device has failed, for good.
     Failed { reason: String },
 }
 
-/// Why the store was asked.
-enum Purpose {
+/// Who has asked the store.
+enum Asker {
+    /// A replica, for an append that the store has accepted.
     Append {
         pg: PgId,
         token: Token,
         /// Only for clients' entries.
         began: Option<Nanos>,
     },
-    /// Something else to be made durable. It is kept, because it may be refused for want of room.
-    Durable {
+    /// A replica, for anything else.
+    Replica {
         pg: PgId,
         token: Token,
-        kept: Option<Box<Request>>,
-    },
-    /// The last of several removals answers for all.
-    Removal {
-        pg: PgId,
-        token: Token,
-        layers: Vec<LayerKey>,
-        last: bool,
-    },
-    Read {
-        pg: PgId,
-        token: Token,
-        layer: LayerKey,
-        blocks: BlockRange,
+        request: Kept,
     },
     Stripes {
         pg: PgId,
         ask: u64,
     },
-    Status {
-        pg: PgId,
-        token: Token,
-    },
-    List {
-        pg: PgId,
-        token: Token,
-    },
-    Maps {
-        pg: PgId,
-        token: Token,
-    },
-    Digest {
-        pg: PgId,
-        token: Token,
-    },
-    Capture {
-        pg: PgId,
-        token: Token,
-        layer: LayerKey,
-        tries: u8,
-    },
-    Salvage {
-        pg: PgId,
-        token: Token,
-        layer: LayerKey,
-    },
-    /// Which block of a layer kept it from being captured?
-    BadBlocks {
-        pg: PgId,
-        token: Token,
-        layer: LayerKey,
-        tries: u8,
-    },
-    Repair {
-        pg: PgId,
-        token: Token,
-        good: Box<LayerContent>,
-    },
-    Entry {
+    /// The opening, for an entry.
+    Loading {
         pg: PgId,
         seq: Seq,
     },
@@ -141,6 +87,33 @@ enum Purpose {
     ClearVerdict,
     DoubtsSaved,
     Drain,
+}
+
+/// What must be known of a replica's request when its answer comes.
+enum Kept {
+    Nothing,
+    /// It may be refused for want of room. The last part of a long removal answers for all parts.
+    Journaled {
+        request: Box<Request>,
+        is_last: bool,
+    },
+    /// Some of these blocks may be in stripes.
+    Read {
+        layer: LayerKey,
+        blocks: BlockRange,
+    },
+    Capture {
+        layer: LayerKey,
+        tries: u8,
+    },
+    Salvage {
+        layer: LayerKey,
+    },
+    /// Which block of a layer kept it from being captured?
+    BadBlocks {
+        layer: LayerKey,
+        tries: u8,
+    },
 }
 
 /// A group that is being forgotten.
@@ -155,7 +128,7 @@ struct Forgetting {
 pub(crate) struct OpenStore {
     store: Store,
     next_token: u64,
-    pending: IdTable<Purpose>,
+    pending: IdTable<Asker>,
     /// For the device, at the end of the turn.
     pub(crate) disk_requests: Vec<DiskRequest>,
     held: BTreeMap<PgId, VecDeque<(Token, Request)>>,
@@ -382,7 +355,7 @@ impl OpenStore {
         let began = entries.iter().any(|entry| entry.identity.is_some()).then_some(now);
         let own = self.token();
         self.store.append(now, own, entries, &mut self.outputs)?;
-        self.pending.insert(own.0, Purpose::Append { pg, token, began });
+        self.pending.insert(own.0, Asker::Append { pg, token, began });
         Ok(())
     }
 
@@ -392,7 +365,7 @@ impl OpenStore {
         let is_withdrawn =
             |(_, request): &(Token, Request)| matches!(request, Request::Append { .. }) || is_copy(request);
         let (withdrawn, rest): (Vec<_>, Vec<_>) = held.into_iter().partition(is_withdrawn);
-        let done = |(token, _)| Outcome::Replica { pg, token, result: Ok(StoreDone::Withdrawn) };
+        let done = |(token, _)| Outcome::Replica { pg, token, result: Err(StoreError::Withdrawn) };
         out.extend(withdrawn.into_iter().map(done));
         for (token, request) in rest {
             self.submit(now, pg, token, request, out);
@@ -409,13 +382,13 @@ impl OpenStore {
     ) {
         match request {
             Request::Commit { .. } => self.step(now, Event::Request { token: Token(0), request }, out),
-            _ => self.ask(now, Purpose::Stripes { pg, ask }, request, out),
+            _ => self.ask(now, Asker::Stripes { pg, ask }, request, out),
         }
     }
 
     /// Reads one entry back.
     pub(crate) fn read_entry(&mut self, now: Nanos, pg: PgId, seq: Seq, out: &mut Vec<Outcome>) {
-        self.ask(now, Purpose::Entry { pg, seq }, Request::ReadEntry { pg, seq }, out);
+        self.ask(now, Asker::Loading { pg, seq }, Request::ReadEntry { pg, seq }, out);
     }
 
     /// Removes a group that no replica speaks for.
@@ -427,7 +400,9 @@ impl OpenStore {
 
     /// Forgets the pending requests of the group's replica, which is gone. The next replica may reuse the same tokens.
     fn disown(&mut self, pg: PgId) {
-        self.pending.extract(|purpose| purpose.replica().is_some_and(|(of, _)| of == pg));
+        self.pending.extract(
+            |asker| matches!(asker, Asker::Append { pg: of, .. } | Asker::Replica { pg: of, .. } if *of == pg),
+        );
     }
 
     fn begin_to_forget(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
@@ -439,7 +414,7 @@ impl OpenStore {
     fn ask_to_forget(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
         let Some(forgetting) = self.forgetting.get_mut(&pg) else { return };
         if !std::mem::replace(&mut forgetting.is_asked, true) {
-            self.ask(now, Purpose::Forget { pg }, Request::ForgetPg { pg }, out);
+            self.ask(now, Asker::Forget { pg }, Request::ForgetPg { pg }, out);
         }
     }
 
@@ -447,7 +422,7 @@ impl OpenStore {
     fn forgotten(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
         self.disown(pg);
         let tokens = self.forgetting.remove(&pg).unwrap_or_default().tokens;
-        out.extend(tokens.into_iter().map(|token| Outcome::Replica { pg, token, result: Ok(StoreDone::Durable) }));
+        out.extend(tokens.into_iter().map(|token| Outcome::Replica { pg, token, result: Ok(Answer::Done) }));
         for (token, request) in self.held.remove(&pg).unwrap_or_default() {
             self.submit(now, pg, token, request, out);
         }
@@ -455,12 +430,12 @@ impl OpenStore {
 
     /// Clears the verdict of the opening.
     pub(crate) fn clear_verdict(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
-        self.ask(now, Purpose::ClearVerdict, Request::ClearVerdict, out);
+        self.ask(now, Asker::ClearVerdict, Request::ClearVerdict, out);
     }
 
     /// From the next opening on, the saved state of each copy says whether it is in doubt.
     pub(crate) fn doubts_saved(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
-        self.ask(now, Purpose::DoubtsSaved, Request::DoubtsSaved, out);
+        self.ask(now, Asker::DoubtsSaved, Request::DoubtsSaved, out);
     }
 
     /// True while anything of a group is still to go.
@@ -471,7 +446,7 @@ impl OpenStore {
     /// Applies and checkpoints everything.
     pub(crate) fn checkpoint(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
         self.draining = true;
-        self.ask(now, Purpose::Drain, Request::Checkpoint, out);
+        self.ask(now, Asker::Drain, Request::Checkpoint, out);
     }
 
     fn holds_state(&self, pg: PgId) -> bool {
@@ -498,31 +473,21 @@ impl OpenStore {
 
     fn submit_now(&mut self, now: Nanos, pg: PgId, token: Token, mut request: Request, out: &mut Vec<Outcome>) {
         self.needs_upkeep = true;
-        let purpose = match &mut request {
+        let kept = match &mut request {
             Request::Commit { through, .. } => return self.store.commit(pg, *through),
             Request::Append { entries } => {
                 let Err(error) = self.append(now, pg, token, entries) else { return };
-                return self.refused(now, Purpose::Durable { pg, token, kept: Some(Box::new(request)) }, error, out);
+                let kept = Kept::Journaled { request: Box::new(request), is_last: true };
+                return self.answer_replica(now, (pg, token), kept, Err(error), out);
             }
-            Request::Read { layer, blocks } => Purpose::Read { pg, token, layer: *layer, blocks: *blocks },
-            Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
-            Request::Maps { .. } => Purpose::Maps { pg, token },
-            Request::List { .. } => Purpose::List { pg, token },
-            Request::Checksums { .. } | Request::Digest { .. } => Purpose::Digest { pg, token },
-            Request::Capture { layer } => Purpose::Capture { pg, token, layer: *layer, tries: 1 },
-            Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
-            Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
-            Request::Repair { block, checksum, data, .. } => {
-                let (present, checksums, data) = (BlockMap::from_iter([*block]), vec![*checksum], vec![data.clone()]);
-                Purpose::Repair {
-                    pg,
-                    token,
-                    good: Box::new(LayerContent { present, checksums, data, ..LayerContent::default() }),
-                }
-            }
-            _ => Purpose::Durable { pg, token, kept: is_journaled(&request).then(|| Box::new(request.clone())) },
+            Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, std::mem::take(layers), out),
+            &mut Request::Read { layer, blocks } => Kept::Read { layer, blocks },
+            &mut Request::Capture { layer } => Kept::Capture { layer, tries: 1 },
+            &mut Request::Salvage { layer } => Kept::Salvage { layer },
+            other if is_journaled(other) => Kept::Journaled { request: Box::new(other.clone()), is_last: true },
+            _ => Kept::Nothing,
         };
-        self.ask(now, purpose, request, out);
+        self.ask(now, Asker::Replica { pg, token, request: kept }, request, out);
     }
 
     /// A list of any length, in requests of the store's length; records take effect in order, so the last answers for all.
@@ -530,8 +495,9 @@ impl OpenStore {
         let mut rest = layers;
         loop {
             let later = rest.split_off(rest.len().min(REMOVE_LAYERS_MAX));
-            let purpose = Purpose::Removal { pg, token, layers: rest.clone(), last: later.is_empty() };
-            self.ask(now, purpose, Request::RemoveLayers { pg, layers: rest }, out);
+            let request = Request::RemoveLayers { pg, layers: rest };
+            let kept = Kept::Journaled { request: Box::new(request.clone()), is_last: later.is_empty() };
+            self.ask(now, Asker::Replica { pg, token, request: kept }, request, out);
             if later.is_empty() {
                 return;
             }
@@ -551,9 +517,9 @@ impl OpenStore {
         Token(self.next_token)
     }
 
-    fn ask(&mut self, now: Nanos, purpose: Purpose, request: Request, out: &mut Vec<Outcome>) {
+    fn ask(&mut self, now: Nanos, asker: Asker, request: Request, out: &mut Vec<Outcome>) {
         let token = self.token();
-        self.pending.insert(token.0, purpose);
+        self.pending.insert(token.0, asker);
         self.step(now, Event::Request { token, request }, out);
     }
 
@@ -594,15 +560,14 @@ impl OpenStore {
                 Action::Damaged { damage } => out.push(Outcome::Damaged { damage }),
                 Action::Failed { cause } => self.fail(cause.to_string(), out),
                 Action::Done { token, result } => match (self.pending.remove(token.0), result) {
-                    (Some(Purpose::Append { pg, token, began }), Ok(Answer::Done)) => {
+                    (Some(Asker::Append { pg, token, began }), Ok(Answer::Done)) => {
                         if let Some(began) = began {
                             self.last_append_ns = now.0.saturating_sub(began.0);
                             self.append_ns += self.last_append_ns;
                         }
                         out.push(Outcome::Durable { pg, token });
                     }
-                    (Some(Purpose::Stripes { pg, ask }), result) => out.push(Outcome::Stripes { pg, ask, result }),
-                    (Some(purpose), result) => self.answered(now, purpose, result, out),
+                    (Some(asker), result) => self.answered(now, asker, result, out),
                     (None, _) => {}
                 },
             }
@@ -630,140 +595,77 @@ impl OpenStore {
         self.fail(cause.to_string(), out);
     }
 
-    fn answered(&mut self, now: Nanos, purpose: Purpose, result: Result<Answer, StoreError>, out: &mut Vec<Outcome>) {
-        let answer = match result {
-            Ok(answer) => answer,
-            Err(error) => return self.refused(now, purpose, error, out),
-        };
-        let mut done = |pg, token, done| out.push(Outcome::Replica { pg, token, result: Ok(done) });
-        match (purpose, answer) {
-            (Purpose::Durable { pg, token, .. } | Purpose::Repair { pg, token, .. }, _) => {
-                out.push(Outcome::Durable { pg, token })
+    fn answered(&mut self, now: Nanos, asker: Asker, result: StoreResult, out: &mut Vec<Outcome>) {
+        match (asker, result) {
+            (Asker::Replica { pg, token, request }, result) => {
+                self.answer_replica(now, (pg, token), request, result, out)
             }
-            (Purpose::Removal { pg, token, last, .. }, _) => {
-                if last {
-                    done(pg, token, StoreDone::Durable);
-                }
+            (Asker::Append { pg, token, .. }, result) => {
+                self.answer_replica(now, (pg, token), Kept::Nothing, result, out)
             }
-            (Purpose::Read { pg, token, layer, blocks }, Answer::Read(pieces)) => {
-                if pieces.iter().any(|piece| matches!(piece.content, PieceContent::Coded { .. })) {
-                    out.push(Outcome::Coded { pg, token, layer, blocks, pieces });
-                } else {
-                    done(pg, token, translate::read_done(pieces));
-                }
-            }
-            (Purpose::Status { pg, token }, Answer::Status(map)) => done(pg, token, StoreDone::Status(map)),
-            (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
-            (Purpose::List { pg, token }, Answer::Page(page)) => done(pg, token, StoreDone::Page(page)),
-            (Purpose::Digest { pg, token }, Answer::Checksums(found)) => done(pg, token, StoreDone::Checksums(found)),
-            (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
-            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed, has_packs, is_coded }) => {
-                done(pg, token, StoreDone::Maps { present, zeroed, has_packs, is_coded });
-            }
-            (
-                Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },
-                Answer::Captured(content),
-            ) => done(pg, token, StoreDone::Layer(translate::captured(layer, content))),
-            (
-                Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },
-                Answer::Coded(content),
-            ) => done(pg, token, translate::captured_coded(layer, content)),
-            (Purpose::BadBlocks { pg, token, layer, tries }, Answer::Read(pieces)) => {
-                let is_bad =
-                    |content: &PieceContent| matches!(content, PieceContent::Bad { layer: of, .. } if *of == layer);
-                let bad: Vec<u16> =
-                    pieces.iter().filter(|p| is_bad(&p.content)).flat_map(|p| p.blocks.iter()).collect();
-                if bad.is_empty() && tries < CAPTURES_MAX {
-                    let purpose = Purpose::Capture { pg, token, layer, tries: tries + 1 };
-                    self.ask(now, purpose, Request::Capture { layer }, out);
-                } else if bad.is_empty() {
-                    // It reads well and cannot be captured: all of it is in doubt, and the peer's copy may take its place.
-                    done(pg, token, StoreDone::BadBlocks(layer, BlockRange::WHOLE.iter().collect()));
-                } else {
-                    done(pg, token, StoreDone::BadBlocks(layer, bad));
-                }
-            }
-            (Purpose::Entry { pg, seq }, Answer::Entry(entry)) => {
-                out.push(Outcome::Entry { pg, seq, result: Ok(entry) });
-            }
-            (Purpose::ClearVerdict, _) => out.push(Outcome::VerdictCleared),
-            (Purpose::DoubtsSaved, _) => {}
-            (Purpose::Drain, _) => self.draining = false,
-            (Purpose::Forget { pg }, _) => self.forgotten(now, pg, out),
-            _ => self.fail("unexpected response from the store".to_owned(), out),
-        }
-    }
-
-    fn refused(&mut self, now: Nanos, purpose: Purpose, error: StoreError, out: &mut Vec<Outcome>) {
-        match (purpose, error) {
-            // Nothing happened: it waits, in its place, until there is room.
-            (
-                Purpose::Durable { pg, token, kept: Some(request), .. },
-                StoreError::NoJournalSpace | StoreError::NoSpace | StoreError::Compressing,
-            ) => {
-                self.held.entry(pg).or_default().push_front((token, *request));
-            }
-            (Purpose::Removal { pg, token, layers, .. }, StoreError::NoJournalSpace) => {
-                self.held.entry(pg).or_default().push_front((token, Request::RemoveLayers { pg, layers }));
-            }
-            (Purpose::Forget { pg }, StoreError::NoJournalSpace) => {
+            (Asker::Stripes { pg, ask }, result) => out.push(Outcome::Stripes { pg, ask, result }),
+            (Asker::Loading { pg, seq }, result) => out.push(Outcome::Entry { pg, seq, result }),
+            (Asker::Forget { pg }, Ok(_)) => self.forgotten(now, pg, out),
+            (Asker::Forget { pg }, Err(StoreError::NoJournalSpace)) => {
                 self.forgetting.entry(pg).or_default().is_asked = false;
             }
-            (Purpose::Repair { pg, token, good }, StoreError::Coded) => {
-                out.push(Outcome::Replica { pg, token, result: Ok(StoreDone::NotPlain(good)) })
-            }
-            (Purpose::Repair { pg, token, .. }, StoreError::Changed | StoreError::NotFound) => {
-                // The bad copy is not there any more.
-                out.push(Outcome::Replica { pg, token, result: Ok(StoreDone::Durable) });
-            }
-            (Purpose::Capture { pg, token, layer, tries }, StoreError::BadBlock) => {
-                let purpose = Purpose::BadBlocks { pg, token, layer, tries };
-                self.ask(now, purpose, Request::Read { layer, blocks: BlockRange::WHOLE }, out);
-            }
-            (Purpose::Salvage { pg, token, layer }, StoreError::BadBlock) => {
-                let whole = StoreDone::BadBlocks(layer, BlockRange::WHOLE.iter().collect());
-                out.push(Outcome::Replica { pg, token, result: Ok(whole) });
-            }
-            (Purpose::Capture { pg, token, .. } | Purpose::Salvage { pg, token, .. }, StoreError::NotFound) => {
-                out.push(Outcome::Replica { pg, token, result: Ok(StoreDone::Layer(None)) });
-            }
-            // A copy for a group that was dropped meanwhile: whoever waited for it is gone.
-            (Purpose::Durable { .. }, StoreError::NotFound) => {}
-            (Purpose::Entry { pg, seq }, error) => out.push(Outcome::Entry { pg, seq, result: Err(error) }),
-            (purpose, StoreError::Failed(_)) => {
-                if let Some((pg, token)) = purpose.replica() {
-                    out.push(Outcome::Replica { pg, token, result: Err(sds_replica::StoreError::DeviceFailed) });
-                }
-            }
-            // Whatever else is refused should not have been asked: replica and store do not agree on what is there. The
-            // device stops here rather than going on with data in doubt.
-            (_, error) => self.fail(format!("internal error between replica and store: {error}"), out),
+            (Asker::ClearVerdict, Ok(_)) => out.push(Outcome::VerdictCleared),
+            (Asker::Drain, Ok(_)) => self.draining = false,
+            (Asker::DoubtsSaved, Ok(_)) | (_, Err(StoreError::Failed(_))) => {}
+            (_, Err(error)) => self.disagree(error, out),
         }
     }
-}
 
-impl Purpose {
-    fn replica(&self) -> Option<(PgId, Token)> {
-        match self {
-            Self::Append { pg, token, .. }
-            | Self::Durable { pg, token, .. }
-            | Self::Removal { pg, token, .. }
-            | Self::Read { pg, token, .. }
-            | Self::Status { pg, token, .. }
-            | Self::List { pg, token }
-            | Self::Maps { pg, token }
-            | Self::Digest { pg, token }
-            | Self::Capture { pg, token, .. }
-            | Self::Salvage { pg, token, .. }
-            | Self::BadBlocks { pg, token, .. }
-            | Self::Repair { pg, token, .. } => Some((*pg, *token)),
-            Self::Stripes { .. }
-            | Self::Entry { .. }
-            | Self::Forget { .. }
-            | Self::ClearVerdict
-            | Self::DoubtsSaved
-            | Self::Drain => None,
+    fn answer_replica(
+        &mut self,
+        now: Nanos,
+        (pg, token): (PgId, Token),
+        request: Kept,
+        result: StoreResult,
+        out: &mut Vec<Outcome>,
+    ) {
+        let is_coded = |piece: &Piece| matches!(piece.content, PieceContent::Coded { .. });
+        let again = |request| Asker::Replica { pg, token, request };
+        let bad = |layer, blocks| Outcome::Replica { pg, token, result: Err(StoreError::BadBlocks { layer, blocks }) };
+        match (request, result) {
+            // Nothing happened: it waits, in its place, until there is room.
+            (
+                Kept::Journaled { request, .. },
+                Err(StoreError::NoJournalSpace | StoreError::NoSpace | StoreError::Compressing),
+            ) => self.held.entry(pg).or_default().push_front((token, *request)),
+            (Kept::Journaled { is_last: false, .. }, Ok(_)) => {}
+            // A copy for a group that was dropped meanwhile: whoever waited for it is gone.
+            (Kept::Journaled { .. }, Err(StoreError::NotFound)) => {}
+            (Kept::Read { layer, blocks }, Ok(Answer::Read(pieces))) if pieces.iter().any(is_coded) => {
+                out.push(Outcome::Coded { pg, token, layer, blocks, pieces });
+            }
+            (Kept::Capture { layer, tries }, Err(StoreError::BadBlock)) => {
+                let request = Request::Read { layer, blocks: BlockRange::WHOLE };
+                self.ask(now, again(Kept::BadBlocks { layer, tries }), request, out);
+            }
+            (Kept::Salvage { layer }, Err(StoreError::BadBlock)) => out.push(bad(layer, BlockMap::ALL)),
+            (Kept::BadBlocks { layer, tries }, Ok(Answer::Read(pieces))) => {
+                let is_bad =
+                    |piece: &&Piece| matches!(piece.content, PieceContent::Bad { layer: of, .. } if of == layer);
+                let blocks: BlockMap = pieces.iter().filter(is_bad).flat_map(|piece| piece.blocks.iter()).collect();
+                if blocks.is_empty() && tries < CAPTURES_MAX {
+                    self.ask(now, again(Kept::Capture { layer, tries: tries + 1 }), Request::Capture { layer }, out);
+                } else {
+                    // If it reads well and cannot be captured, all of it is in doubt, and the peer's copy may take its place.
+                    out.push(bad(layer, if blocks.is_empty() { BlockMap::ALL } else { blocks }));
+                }
+            }
+            (_, Err(error @ (StoreError::OutOfOrder | StoreError::Committed | StoreError::Malformed))) => {
+                self.disagree(error, out);
+            }
+            (_, result) => out.push(Outcome::Replica { pg, token, result }),
         }
+    }
+
+    /// The store has refused what should not have been asked: replica and store do not agree on what is there. The device stops here
+    /// rather than going on with data in doubt.
+    fn disagree(&mut self, error: StoreError, out: &mut Vec<Outcome>) {
+        self.fail(format!("internal error between replica and store: {error}"), out);
     }
 }
 

@@ -30,10 +30,10 @@ pub enum Action {
         request: Request,
     },
     /// Read the cold blocks of a layer from its shards. Done as a `Capture` of the whole layer would be, or with
-    /// [`crate::StoreDone::Unavailable`].
+    /// [`sds_api::answer::StoreError::Unavailable`].
     Decode { token: Token, layer: LayerKey, content: Box<CodedLayer> },
     /// Appends and copies that still wait for room in the store are not wanted any more: each is done with
-    /// [`crate::StoreDone::Withdrawn`].
+    /// [`sds_api::answer::StoreError::Withdrawn`].
     Withdraw,
     /// Answer a client.
     Reply {

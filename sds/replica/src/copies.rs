@@ -2,12 +2,12 @@
 
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::DeviceId;
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Request, Token};
 use sds_api::stripe::{CodedLayer, Stripe};
 
-use crate::event::StoreDone;
 use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, SMALL_LAYER_BLOCKS};
 use crate::replica::{Cx, Purpose, Replica};
 use crate::resync::patch::{merge, recover};
@@ -161,29 +161,30 @@ impl Replica {
     fn read_base(&mut self, cx: &mut Cx<'_>, patch: Patch, (id, position): (u64, Seq)) {
         let layer = patch.layer;
         let request = if patch.base.is_some() { Request::Capture { layer } } else { Request::Salvage { layer } };
-        let token = self.store(cx, Purpose::PatchBase, request);
+        let token = self.store(cx, Purpose::PatchBase(layer), request);
         self.follower.running = Some(Running::new(token, id, position));
         self.follower.patch = Some(Box::new(patch));
         self.pop_stream_work();
     }
 
     /// What a patch goes on is in hand: the whole is installed, as a copy would be (F29).
-    pub(crate) fn patch_base_read(&mut self, cx: &mut Cx<'_>, token: Token, done: StoreDone) {
+    pub(crate) fn patch_base_read(&mut self, cx: &mut Cx<'_>, token: Token, result: StoreResult) {
         let running = self.follower.running.as_ref().filter(|running| running.tokens == [token]);
         let Some(&Running { stream: id, position, .. }) = running else { return };
         let Some(Patch { layer, base, blocks, copy, cold }) = self.follower.patch.take().map(|patch| *patch) else {
             return;
         };
         let is_wanted = self.follower.stream.as_ref().is_some_and(|stream| stream.id == id);
-        let done = match done {
+        let old = match result {
+            Ok(Answer::Captured(old)) => Some(old),
             // The primary sends a patch only once all cold blocks are overwritten.
-            StoreDone::Coded(old) if old.stripe.cold.is_within(&blocks) => StoreDone::Layer(Some(old.plain)),
-            done => done,
+            Ok(Answer::Coded(old)) if old.stripe.cold.is_within(&blocks) => Some(old.plain),
+            _ => None,
         };
-        let whole = match (base, done) {
-            (None, StoreDone::Layer(Some(old))) => Some(recover(copy, &old)),
-            (None, _) => Some(copy),
-            (Some(version), StoreDone::Layer(Some(old))) if old.version == version && old.verify() => {
+        let whole = match (base, old) {
+            (None, Some(old)) => Some(recover(copy, &old)),
+            (None, None) => Some(copy),
+            (Some(version), Some(old)) if old.version == version && old.verify() => {
                 Some(recover(merge(&old, blocks, &copy), &old))
             }
             _ => None,

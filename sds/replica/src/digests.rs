@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::epoch::{Seq, Term};
 use mdm_api::ids::DeviceId;
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::LayerKey;
 use sds_api::digest::LayerDigest;
 use sds_api::listing::{Page, Query};
@@ -15,7 +16,6 @@ use sds_api::store::Request;
 
 use crate::action::Action;
 use crate::comparison::{Comparison, Step};
-use crate::event::StoreDone;
 use crate::leader::Stage;
 use crate::limits::{LAYERS_PER_LOOK, LAYERS_PER_LOOK_HARD_DISK};
 use crate::replica::{Cx, Purpose, Replica};
@@ -122,8 +122,8 @@ impl Replica {
         self.advance_gathering(cx);
     }
 
-    pub(crate) fn layers_to_digest(&mut self, cx: &mut Cx<'_>, number: u64, done: StoreDone) {
-        let (StoreDone::Page(Page::Layers { layers, next }), Some(gathering)) = (done, &mut self.gathering) else {
+    pub(crate) fn layers_to_digest(&mut self, cx: &mut Cx<'_>, number: u64, result: StoreResult) {
+        let (Ok(Answer::Page(Page::Layers { layers, next })), Some(gathering)) = (result, &mut self.gathering) else {
             return;
         };
         if gathering.number != number {
@@ -145,8 +145,8 @@ impl Replica {
         self.advance_gathering(cx);
     }
 
-    pub(crate) fn digest_found(&mut self, cx: &mut Cx<'_>, number: u64, done: &StoreDone) {
-        let (StoreDone::Digest(found), Some(gathering)) = (done, &mut self.gathering) else { return };
+    pub(crate) fn digest_found(&mut self, cx: &mut Cx<'_>, number: u64, result: &StoreResult) {
+        let (Ok(Answer::Digest(found)), Some(gathering)) = (result, &mut self.gathering) else { return };
         if gathering.number == number {
             gathering.found.push(*found);
             gathering.left -= 1;

@@ -1,4 +1,4 @@
-//! Events of a replica, and the answers of its store.
+//! Events of a replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,15 +8,12 @@ use mdm_api::command::StoreVerdict;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{AttachGeneration, Seq, SnapSeq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, VolumeId, VtreeId};
+use sds_api::answer::StoreResult;
 use sds_api::block::{LayerKey, LayerSet};
-use sds_api::blockmap::BlockMap;
 use sds_api::client::ClientOperation;
-use sds_api::digest::LayerDigest;
 use sds_api::entry::{Entry, WriteIdentity};
-use sds_api::listing::Page;
-use sds_api::peer::{BlocksData, PeerMessage};
-use sds_api::store::{LayerContent, Token};
-use sds_api::stripe::CodedLayer;
+use sds_api::peer::PeerMessage;
+use sds_api::store::Token;
 
 use crate::budget::Urgency;
 use crate::tree::Trees;
@@ -72,57 +69,6 @@ pub struct MemberLocation {
     pub is_stalled: bool,
     /// It gets more time to make progress.
     pub is_hard_disk: bool,
-}
-
-/// Why the store could not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// The device has failed, once and for good (I22): the replica stops.
-    #[error("the device has failed")]
-    DeviceFailed,
-}
-
-/// What the store did.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StoreDone {
-    /// An append, promise, saved state, truncation, install, removal, repair or forgetting is durable.
-    Durable,
-    /// `Append` or `Install`: taken back before anything of it was done ([`crate::Action::Withdraw`]).
-    Withdrawn,
-    /// `Read`: the blocks, zeros where nothing was written, verified (I21).
-    Blocks(BlocksData),
-    /// `Read`, `Capture` or `Salvage`: these blocks of this layer have no good copy here. Not empty. For `Read` it may be an older
-    /// layer than was asked for, and there may be more of them.
-    BadBlocks(LayerKey, Vec<u16>),
-    /// `Maps`.
-    Maps {
-        /// Those with data.
-        present: BlockMap,
-        /// Those that read as zeros and hide older layers.
-        zeroed: BlockMap,
-        /// The layer is compressed or coded on this device, or may be soon.
-        has_packs: bool,
-        /// Some of its blocks are in a stripe.
-        is_coded: bool,
-    },
-    /// `Status`: blocks of the range that hold data, or may differ.
-    Status(BlockMap),
-    /// `Changed`: the chunks that have such blocks, in order.
-    Changed(Vec<(u64, BlockMap)>),
-    /// `Digest`.
-    Digest(LayerDigest),
-    /// `Checksums`: each block with its checksum.
-    Checksums(Vec<(u16, u32)>),
-    /// `List`.
-    Page(Page),
-    /// `Capture` or `Salvage`: the committed content of a layer; none if the layer does not exist.
-    Layer(Option<LayerContent>),
-    /// The same for a coded layer.
-    Coded(Box<CodedLayer>),
-    /// `Read`, or [`crate::Action::Decode`]: too many holders are away. They may return.
-    Unavailable,
-    /// `Repair`: the block is in a stripe, so nothing was done. Only a write makes it plain, with this content.
-    NotPlain(Box<LayerContent>),
 }
 
 /// A layer that a volume does not write to any more.
@@ -185,11 +131,11 @@ pub enum Event {
         /// True if it was reset or refused (the process is gone), false if it fell silent.
         reset: bool,
     },
-    /// The store has finished a request.
+    /// The store has finished a request. Blocks in stripes have been read from their shards.
     Store {
         token: Token,
         /// How.
-        result: Result<StoreDone, StoreError>,
+        result: StoreResult,
     },
     /// The store wants to move its tail: answer with `SaveState` as of the last committed entry.
     WantState,

@@ -75,7 +75,7 @@ use mdm_api::ids::StoragePoolId;
 pub use action::{Action, MergeBacklog, ResyncProgress, Status};
 pub use budget::{Background, MergeBudget, ResyncBudget, Urgency};
 pub use credits::{CreditCheck, CreditWaits, Credits, cost};
-pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered, StoreDone, StoreError};
+pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered};
 pub use fast_writes::{Condition, FastWrites};
 pub use lease::Leases;
 pub use recode::Recoding;

@@ -2,13 +2,14 @@
 //! repair, it leaves to the primary.
 
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{StoreError, StoreResult, blocks_of};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::client::ClientError;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::Request;
 
 use crate::action::Action;
-use crate::event::{ClientRef, StoreDone};
+use crate::event::ClientRef;
 use crate::limits::REQUESTS_MAX;
 use crate::primary::cut;
 use crate::replica::{Cx, Purpose, Replica};
@@ -56,13 +57,13 @@ impl Replica {
     }
 
     /// The store has read.
-    pub(crate) fn local_read_done(&mut self, cx: &mut Cx<'_>, read: LocalRead, done: StoreDone) {
-        let result = match done {
-            StoreDone::Blocks(content) if self.holds_read_grants(self.now) => {
+    pub(crate) fn local_read_done(&mut self, cx: &mut Cx<'_>, read: LocalRead, result: StoreResult) {
+        let result = match blocks_of(result) {
+            Ok(content) if self.holds_read_grants(self.now) => {
                 Ok(cut(&content, read.offset as usize % BLOCK_BYTES, read.length as usize))
             }
-            StoreDone::BadBlocks(layer, blocks) => {
-                blocks.into_iter().for_each(|block| self.on_bad_block(layer, block));
+            Err(StoreError::BadBlocks { layer, blocks }) => {
+                blocks.iter().for_each(|block| self.on_bad_block(layer, block));
                 Err(ASK_THE_PRIMARY)
             }
             _ => Err(ASK_THE_PRIMARY),

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::{DeviceId, ProcessIncarnation};
+use sds_api::answer::{StoreError, StoreResult, blocks_of};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
@@ -20,7 +21,6 @@ use sds_api::peer::PeerBody;
 use sds_api::store::{LayerContent, Request};
 
 use crate::action::Action;
-use crate::event::StoreDone;
 use crate::limits::FOUND_MAX;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::role::Role;
@@ -118,14 +118,14 @@ impl Replica {
         }
     }
 
-    pub(crate) fn block_rechecked(&mut self, cx: &mut Cx<'_>, layer: LayerKey, block: u16, done: &StoreDone) {
+    pub(crate) fn block_rechecked(&mut self, cx: &mut Cx<'_>, layer: LayerKey, block: u16, result: StoreResult) {
         self.lost.is_rechecking = false;
-        match done {
-            StoreDone::Blocks(_) => _ = self.lost.blocks.remove(&(layer, block)),
+        match blocks_of(result) {
+            Ok(_) => _ = self.lost.blocks.remove(&(layer, block)),
             // A merge has moved it, or an older layer shows through.
-            StoreDone::BadBlocks(other, _) if *other != layer => {
+            Err(StoreError::BadBlocks { layer: other, .. }) if other != layer => {
                 if self.lost.blocks.remove(&(layer, block)) {
-                    self.on_bad_block(*other, block);
+                    self.on_bad_block(other, block);
                 }
             }
             _ => cx.out.push(Action::SearchJournal { layer, block }),

@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, StoreError, StoreResult, blocks_of};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::client::{Checksums, ClientAnswer, ClientError, ClientOperation};
 use sds_api::entry::WriteIdentity;
@@ -23,7 +25,7 @@ use smallvec::SmallVec;
 
 use crate::action::Action;
 use crate::dedup::RequestStatus;
-use crate::event::{ClientRef, StoreDone};
+use crate::event::ClientRef;
 use crate::leader::{RequestKey, TransferState};
 use crate::limits::{REPAIRS_PER_READ_MAX, REQUEST_BYTES_MAX, REQUESTS_MAX};
 use crate::replica::{Cx, Purpose, Replica};
@@ -209,39 +211,39 @@ impl Replica {
     }
 
     /// The store has read for a client.
-    pub(crate) fn request_read(&mut self, cx: &mut Cx<'_>, id: u64, done: StoreDone) {
+    pub(crate) fn request_read(&mut self, cx: &mut Cx<'_>, id: u64, result: StoreResult) {
         // I13: checked now, with the bytes in hand. Without a lease somebody else may have written since; the bytes are
         // dropped and read again once a lease is held.
         let lease = self.holds_lease(cx) || mutants::is_on(Mutant::ReadWithoutLease);
         let Some(request) = self.lead().requests.get_mut(&id) else { return };
-        if let StoreDone::BadBlocks(layer, blocks) = done {
-            let range = request.blocks;
-            self.begin_request_repair(cx, id, layer, blocks, Some(range));
-            return;
-        }
-        if done == StoreDone::Unavailable {
-            // F36: the client waits, so that this read holds up no other.
-            return self.finish_request(cx, id, Err(ClientError::Retry));
-        }
-        if !lease {
-            request.state = RequestState::Lease;
-            self.lead().waiting.insert(id);
-            return;
-        }
-        let answer = match done {
-            StoreDone::Blocks(content) => {
-                let skip = request.offset as usize - usize::from(request.blocks.first()) * BLOCK_BYTES;
-                let (layer, blocks, length) = (request.layer, request.blocks, request.length as usize);
-                self.blocks_are_good(layer, blocks);
-                cut(&content, skip, length)
+        let (layer, blocks, is_read) = (request.layer, request.blocks, matches!(request.work, Work::Read));
+        let answer = match result {
+            Ok(Answer::Changed(chunks)) => Ok(ClientAnswer::Changed(chunks)),
+            Ok(Answer::Status(map)) => {
+                Ok(ClientAnswer::Status(blocks.iter().map(|block| map.contains(block)).collect()))
             }
-            StoreDone::Changed(chunks) => ClientAnswer::Changed(chunks),
-            StoreDone::Status(map) => {
-                ClientAnswer::Status(request.blocks.iter().map(|block| map.contains(block)).collect())
-            }
-            _ => return,
+            read => blocks_of(read).map(|content| {
+                let skip = request.offset as usize - usize::from(blocks.first()) * BLOCK_BYTES;
+                cut(&content, skip, request.length as usize)
+            }),
         };
-        self.finish_request(cx, id, Ok(answer));
+        match answer {
+            Err(StoreError::BadBlocks { layer, blocks: bad }) => {
+                self.begin_request_repair(cx, id, layer, bad, Some(blocks))
+            }
+            // F36: the client waits, so that this read holds up no other.
+            Err(_) => self.finish_request(cx, id, Err(ClientError::Retry)),
+            Ok(_) if !lease => {
+                request.state = RequestState::Lease;
+                self.lead().waiting.insert(id);
+            }
+            Ok(answer) => {
+                if is_read {
+                    self.blocks_are_good(layer, blocks);
+                }
+                self.finish_request(cx, id, Ok(answer));
+            }
+        }
     }
 
     /// Counts a repair for the request and starts it; too many of one block, and it counts as lost (F16).
@@ -250,13 +252,13 @@ impl Replica {
         cx: &mut Cx<'_>,
         id: u64,
         layer: LayerKey,
-        blocks: Vec<u16>,
+        blocks: BlockMap,
         lock: Option<BlockRange>,
     ) {
         let Some(request) = self.lead().requests.get_mut(&id) else { return };
         request.state = RequestState::Repair;
-        for block in &blocks {
-            *request.repairs.entry(*block).or_default() += 1;
+        for block in blocks.iter() {
+            *request.repairs.entry(block).or_default() += 1;
         }
         if let Some((&block, _)) = request.repairs.iter().find(|(_, times)| **times > REPAIRS_PER_READ_MAX) {
             self.block_is_lost(cx, layer, block);

@@ -12,12 +12,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
+use sds_api::answer::{StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::peer::{BlocksData, PeerBody};
-use sds_api::store::LayerContent;
-use sds_api::store::Request;
+use sds_api::store::{LayerContent, Request};
 
-use crate::event::StoreDone;
 use crate::limits::FETCH_TIMEOUT_MS;
 use crate::overlap::Mode;
 use crate::replica::{Cx, Purpose, Replica};
@@ -58,6 +58,8 @@ pub(crate) struct Repair {
     passed: BTreeSet<DeviceId>,
     /// Who was asked last, and when.
     asked: Option<(DeviceId, Nanos)>,
+    /// The good copy that is being written.
+    good: Option<LayerContent>,
 }
 
 impl Replica {
@@ -67,12 +69,12 @@ impl Replica {
         cx: &mut Cx<'_>,
         requester: Requester,
         layer: LayerKey,
-        blocks: Vec<u16>,
+        blocks: BlockMap,
         lock: Option<BlockRange>,
     ) {
         let (id, number) = (self.number(), self.number());
         let (refused, passed) = (BTreeSet::new(), BTreeSet::new());
-        let (blocks, locked) = (blocks.into(), lock.is_some());
+        let (blocks, locked) = (blocks.iter().collect(), lock.is_some());
         let repair = Repair {
             requester,
             layer,
@@ -85,6 +87,7 @@ impl Replica {
             refused,
             passed,
             asked: None,
+            good: None,
         };
         self.lead().repairs.insert(id, repair);
         let free = lock.is_none_or(|range| self.lead().overlaps.claim(layer.chunk, id, range, Mode::Exclusive));
@@ -156,8 +159,16 @@ impl Replica {
             return;
         };
         repair.asks = false; // whoever else answers now comes too late
+        self.write_repair(cx, id, block, &content);
+    }
+
+    pub(crate) fn write_repair(&mut self, cx: &mut Cx<'_>, id: u64, block: u16, content: &BlocksData) {
+        let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
+        let (present, checksums, data) =
+            (BlockMap::from_iter([block]), content.checksums.clone(), content.data.clone());
+        repair.good = Some(LayerContent { present, checksums, data, ..LayerContent::default() });
         let layer = repair.layer;
-        self.write_good_copy(cx, Purpose::Repair(id), layer, block, &content);
+        self.write_good_copy(cx, Purpose::Repair(id), layer, block, content);
     }
 
     /// Puts a block that was verified in the place of a bad one.
@@ -174,8 +185,9 @@ impl Replica {
     }
 
     /// The good copy is in place, or has to be written because the block is in a stripe.
-    pub(crate) fn block_repaired(&mut self, cx: &mut Cx<'_>, id: u64, done: StoreDone) {
-        if let StoreDone::NotPlain(good) = done
+    pub(crate) fn block_repaired(&mut self, cx: &mut Cx<'_>, id: u64, result: &StoreResult) {
+        let good = self.lead().repairs.get_mut(&id).and_then(|repair| repair.good.take());
+        if let (Err(StoreError::Coded), Some(good)) = (result, good)
             && !self.write_back(cx, id, &good)
         {
             // Whoever waits for the block finds it bad again, unless there is room by then.

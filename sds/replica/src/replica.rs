@@ -9,6 +9,7 @@ use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, StoragePoolId};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, StoreError, StoreResult, copy_of};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::client::ClientError;
 use sds_api::peer::{PeerBody, PeerMessage};
@@ -19,7 +20,7 @@ use crate::action::{Action, Status};
 use crate::budget::{ResyncBudget, Urgency};
 use crate::dedup::Sessions;
 use crate::digests::Gathering;
-use crate::event::{Event, Identity, MemberLocation, Recovered, StoreDone, StoreError};
+use crate::event::{Event, Identity, MemberLocation, Recovered};
 use crate::fast_writes::FastWrites;
 use crate::leader::Leader;
 use crate::limits::PEERS_MAX;
@@ -76,7 +77,7 @@ pub(crate) enum Purpose {
     /// A copy, removal or completion of a stream.
     StreamWork,
     /// What a patch goes on.
-    PatchBase,
+    PatchBase(LayerKey),
     /// A page of a learner's list, for this question.
     Listing {
         stream: u64,
@@ -134,6 +135,7 @@ pub(crate) enum Purpose {
     /// The content that has to move.
     MergeSource {
         lock: u64,
+        layer: LayerKey,
     },
     /// The same for a block that a scrub found, where this is no primary.
     ScrubRepair {
@@ -156,7 +158,7 @@ impl Purpose {
             | Self::Nothing
             | Self::Doubt
             | Self::StreamWork
-            | Self::PatchBase
+            | Self::PatchBase(_)
             | Self::Listing { .. }
             | Self::LocalRead(_)
             | Self::ScrubRepair { .. }
@@ -293,7 +295,7 @@ impl Replica {
                 self.step_write(now, *client, operation, identity, *layer, context, out)
             }
             Event::Peer(message) => self.step_message(now, message, context, out),
-            Event::Store { token, result: Ok(StoreDone::Durable) } => self.step_durable(now, *token, context, out),
+            Event::Store { token, result: Ok(Answer::Done) } => self.step_durable(now, *token, context, out),
             _ => false,
         };
         if is_done || self.role == Role::Failed {
@@ -555,52 +557,48 @@ impl Replica {
         }
     }
 
-    fn on_store(&mut self, cx: &mut Cx<'_>, token: Token, result: Result<StoreDone, StoreError>) {
+    fn on_store(&mut self, cx: &mut Cx<'_>, token: Token, result: StoreResult) {
         let purpose = self.tokens.remove(&token);
         if purpose.is_none() && !self.log.awaits(token) {
             return;
         }
-        let done = match result {
-            Ok(done) => done,
-            Err(StoreError::DeviceFailed) => {
-                // I22, F13, F14: nothing is acknowledged from here any more.
-                self.end_leader(cx, &Err(ClientError::Retry));
-                self.role = Role::Failed;
-                return;
-            }
-        };
+        if let Err(StoreError::Failed(_)) = result {
+            // I22, F13, F14: nothing is acknowledged from here any more.
+            self.end_leader(cx, &Err(ClientError::Retry));
+            self.role = Role::Failed;
+            return;
+        }
+        let is_withdrawn = matches!(result, Err(StoreError::Withdrawn));
         let Some(purpose) = purpose else {
-            return if done == StoreDone::Withdrawn {
-                self.append_withdrawn(cx, token)
-            } else {
-                self.log.journaled(token)
-            };
+            return if is_withdrawn { self.append_withdrawn(cx, token) } else { self.log.journaled(token) };
         };
         match purpose {
             Purpose::Promise(term) => self.promise_durable = self.promise_durable.max(term),
             Purpose::Forget => cx.out.push(Action::Gone),
             Purpose::Nothing => {}
             Purpose::Doubt => self.trust.doubt_saved(),
-            Purpose::StreamWork => self.stream_work_done(token, done != StoreDone::Withdrawn),
-            Purpose::PatchBase => self.patch_base_read(cx, token, done),
-            Purpose::Listing { stream, after } => self.listing_done(cx, stream, after, done),
+            Purpose::StreamWork => self.stream_work_done(token, !is_withdrawn),
+            Purpose::PatchBase(layer) => self.patch_base_read(cx, token, copy_of(layer, result)),
+            Purpose::Listing { stream, after } => self.listing_done(cx, stream, after, result),
             Purpose::Fetch { to, term, request, layer, blocks } => {
-                self.fetch_done(cx, to, term, request, (layer, blocks), done)
+                self.fetch_done(cx, to, term, request, (layer, blocks), result)
             }
-            Purpose::Request(request) => self.request_read(cx, request, done),
-            Purpose::LocalRead(read) => self.local_read_done(cx, read, done),
-            Purpose::Edge { request, block } => self.edge_read(cx, request, block, done),
-            Purpose::OwnListing { learner, stream } => self.own_listing_done(learner, stream, done),
-            Purpose::Capture { learner, stream, layer } => self.captured(cx, learner, stream, layer, done),
-            Purpose::Checksums(repair) => self.checksums_read(cx, repair, done),
-            Purpose::Check(number) => self.check_read(cx, number, done),
-            Purpose::Repair(repair) => self.block_repaired(cx, repair, done),
-            Purpose::DigestListing { number } => self.layers_to_digest(cx, number, done),
-            Purpose::Digest { number } => self.digest_found(cx, number, &done),
-            Purpose::TidyListing => self.tidy_listed(cx, done),
-            Purpose::MergeMaps { lock, at } => self.merge_maps((lock, at), &done),
-            Purpose::MergeSource { lock } => self.merge_source(cx, lock, done),
-            Purpose::Recheck { layer, block } => self.block_rechecked(cx, layer, block, &done),
+            Purpose::Request(request) => self.request_read(cx, request, result),
+            Purpose::LocalRead(read) => self.local_read_done(cx, read, result),
+            Purpose::Edge { request, block } => self.edge_read(cx, request, block, result),
+            Purpose::OwnListing { learner, stream } => self.own_listing_done(learner, stream, result),
+            Purpose::Capture { learner, stream, layer } => {
+                self.captured(cx, learner, stream, layer, copy_of(layer, result))
+            }
+            Purpose::Checksums(repair) => self.checksums_read(cx, repair, result),
+            Purpose::Check(number) => self.check_read(cx, number, result),
+            Purpose::Repair(repair) => self.block_repaired(cx, repair, &result),
+            Purpose::DigestListing { number } => self.layers_to_digest(cx, number, result),
+            Purpose::Digest { number } => self.digest_found(cx, number, &result),
+            Purpose::TidyListing => self.tidy_listed(cx, result),
+            Purpose::MergeMaps { lock, at } => self.merge_maps((lock, at), &result),
+            Purpose::MergeSource { lock, layer } => self.merge_source(cx, (lock, layer), copy_of(layer, result)),
+            Purpose::Recheck { layer, block } => self.block_rechecked(cx, layer, block, result),
             Purpose::ScrubRepair { layer, block } => self.scrub_repair_done(cx, layer, block),
         }
     }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use mdm_api::epoch::{Nanos, Seq, Term};
 use mdm_api::ids::DeviceId;
 use sds_api::block::{BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::peer::{BlocksData, PeerBody};
 
 use crate::limits::{FETCH_TIMEOUT_MS, FOUND_MAX, SCRUB_REPAIR_TRIES_MAX, SCRUB_REPAIRS_AT_ONCE};
@@ -146,7 +147,13 @@ impl Replica {
         for (layer, block) in self.found.next() {
             let Some(found) = self.found.0.get_mut(&(layer, block)) else { continue };
             found.repair = stage;
-            self.start_repair(cx, Requester::Scrub { block }, layer, vec![block], BlockRange::new(block, 1));
+            self.start_repair(
+                cx,
+                Requester::Scrub { block },
+                layer,
+                BlockMap::from_iter([block]),
+                BlockRange::new(block, 1),
+            );
         }
     }
 

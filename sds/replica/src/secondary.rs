@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use mdm_api::epoch::{Epoch, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, ProcessIncarnation};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, StoreError, StoreResult, blocks_of};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::checksum::first_mismatch;
 use sds_api::entry::{Entry, EntryBody};
@@ -22,7 +23,6 @@ use sds_api::store::{Request, Token};
 
 use crate::action::Action;
 use crate::copies::{Patch, Running, StreamWork, Work};
-use crate::event::StoreDone;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::state;
 
@@ -438,9 +438,9 @@ impl Replica {
         }
     }
 
-    pub(crate) fn listing_done(&mut self, cx: &mut Cx<'_>, stream: u64, after: Option<LayerKey>, done: StoreDone) {
+    pub(crate) fn listing_done(&mut self, cx: &mut Cx<'_>, stream: u64, after: Option<LayerKey>, result: StoreResult) {
         let primary = self.config.as_ref().and_then(|config| config.primary).filter(|_| self.follows_stream(stream));
-        let (StoreDone::Page(Page::Layers { layers, next }), Some(primary)) = (done, primary) else { return };
+        let (Ok(Answer::Page(Page::Layers { layers, next })), Some(primary)) = (result, primary) else { return };
         if let Some(from) = next.filter(|_| layers.is_empty()) {
             return self.list_page(cx, stream, after, from);
         }
@@ -502,20 +502,20 @@ impl Replica {
         term: Term,
         request: u64,
         (layer, blocks): (LayerKey, BlockRange),
-        done: StoreDone,
+        result: StoreResult,
     ) {
-        let content = match done {
-            StoreDone::Blocks(content) if content.verify(usize::from(blocks.count())) => {
+        let content = match blocks_of(result) {
+            Ok(content) if content.verify(usize::from(blocks.count())) => {
                 self.blocks_are_good(layer, blocks);
                 Some(content)
             }
-            StoreDone::BadBlocks(layer, blocks) => {
-                cx.out.extend(blocks.iter().map(|block| Action::SearchJournal { layer, block: *block }));
-                self.repair_later(layer, blocks);
+            Err(StoreError::BadBlocks { layer, blocks }) => {
+                cx.out.extend(blocks.iter().map(|block| Action::SearchJournal { layer, block }));
+                self.repair_later(layer, blocks.iter());
                 None
             }
             // Nothing is known of the blocks, so they must not count as lost. The question comes again.
-            StoreDone::Unavailable => return,
+            Err(StoreError::Unavailable) => return,
             _ => None,
         };
         self.send(cx, to, term, PeerBody::Blocks { request, content });

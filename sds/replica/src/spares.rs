@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::peer::{BlocksData, PeerBody};
 use sds_api::store::Request;
 
-use crate::event::StoreDone;
 use crate::leader::Stage;
 use crate::limits::SPARE_TIMEOUT_MS;
 use crate::replica::{Cx, Purpose, Replica};
@@ -77,10 +77,10 @@ impl Replica {
         true
     }
 
-    pub(crate) fn checksums_read(&mut self, cx: &mut Cx<'_>, id: u64, done: StoreDone) {
+    pub(crate) fn checksums_read(&mut self, cx: &mut Cx<'_>, id: u64, result: StoreResult) {
         let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
-        repair.spares.checksums = Some(match done {
-            StoreDone::Checksums(known) => known.into_iter().collect(),
+        repair.spares.checksums = Some(match result {
+            Ok(Answer::Checksums(known)) => known.into_iter().collect(),
             _ => BTreeMap::new(),
         });
         self.fetch_next(cx, id);
@@ -90,13 +90,13 @@ impl Replica {
     pub(crate) fn on_spare_blocks(&mut self, cx: &mut Cx<'_>, request: u64, content: Option<&BlocksData>) {
         let answered = self.lead().repairs.iter_mut().find_map(|(id, repair)| {
             let question = repair.spares.asked.take_if(|question| question.request == request)?;
-            Some((*id, repair.layer, question))
+            Some((*id, question))
         });
-        let Some((id, layer, question)) = answered else { return };
+        let Some((id, question)) = answered else { return };
         match content.filter(|content| content.checksums == [question.checksum] && content.verify(1)) {
             Some(good) => {
                 self.check_again_later();
-                self.write_good_copy(cx, Purpose::Repair(id), layer, question.block, good);
+                self.write_repair(cx, id, question.block, good);
             }
             None => self.fetch_next(cx, id),
         }

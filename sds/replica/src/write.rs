@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::DeviceId;
+use sds_api::answer::{StoreError, StoreResult, blocks_of};
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerSet};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
@@ -20,7 +21,6 @@ use sds_api::store::Request;
 
 use crate::action::Action;
 use crate::credits::{CreditCheck, cost, credit_needed};
-use crate::event::StoreDone;
 use crate::leader::TransferState;
 use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 use crate::overlap::Mode;
@@ -199,14 +199,14 @@ impl Replica {
         }
     }
 
-    pub(crate) fn edge_read(&mut self, cx: &mut Cx<'_>, id: u64, block: u16, done: StoreDone) {
+    pub(crate) fn edge_read(&mut self, cx: &mut Cx<'_>, id: u64, block: u16, result: StoreResult) {
         let Some(request) = self.lead().requests.get_mut(&id) else { return };
-        match done {
-            StoreDone::BadBlocks(layer, blocks) => {
+        match blocks_of(result) {
+            Err(StoreError::BadBlocks { layer, blocks }) => {
                 self.begin_request_repair(cx, id, layer, blocks, None);
             }
-            StoreDone::Unavailable => self.finish_request(cx, id, Err(ClientError::Retry)), // F36
-            StoreDone::Blocks(content) => {
+            Err(StoreError::Unavailable) => self.finish_request(cx, id, Err(ClientError::Retry)), // F36
+            Ok(content) => {
                 let data = Bytes::from(content.data.concat());
                 if let Work::Change(change) = &mut request.work {
                     let edge = change.edges.iter_mut().find(|(edge, _)| *edge == block);

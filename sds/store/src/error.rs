@@ -4,56 +4,6 @@ use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 
 use crate::io::DiskError;
 
-/// Why a request was not done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// The store has failed (I22). It acknowledges nothing after the first error. The device must be opened again.
-    #[error("the device has failed: {0}")]
-    Failed(DiskError),
-    /// The journal has no room for it; nothing happened. Room comes back as entries are committed, applied and
-    /// checkpointed, or when a state is saved.
-    #[error("the journal is full")]
-    NoJournalSpace,
-    /// No allocation units or chunk records are left for it; nothing happened.
-    #[error("the device is full")]
-    NoSpace,
-    /// `Install`: the copy is being compressed; nothing happened. The same request succeeds later.
-    #[error("the copy is being compressed")]
-    Compressing,
-    /// An entry does not come after the last of its placement group, or not in the journal's terms; nothing happened.
-    #[error("an entry is out of order")]
-    OutOfOrder,
-    /// It would take back what is committed; nothing happened.
-    #[error("committed entries cannot be rolled back")]
-    Committed,
-    /// Sizes that do not fit together, or beyond the limits; nothing happened.
-    #[error("malformed request")]
-    Malformed,
-    /// The entry, layer or block is not here (any more).
-    #[error("entry, layer or block not found")]
-    NotFound,
-    /// `Repair`: the block's recorded checksum is another one: it was written since.
-    #[error("the block has been overwritten in the meantime")]
-    Changed,
-    /// `Repair`: the block is in a stripe. All copies must have the same cold blocks, so only an entry can make it plain (I23).
-    #[error("the block is in a stripe")]
-    Coded,
-    /// The bytes on the medium are bad: unreadable, or not what their checksum says.
-    #[error("the block on the medium is bad")]
-    BadBlock,
-}
-
-/// Why one block could not be read. Only that block is concerned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BlockError {
-    /// The device did not deliver it.
-    #[error("unreadable: {0}")]
-    Unreadable(DiskError),
-    /// It is not what its checksum says (I21).
-    #[error("checksum mismatch")]
-    Checksum,
-}
-
 /// Why a device was not opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {

@@ -9,6 +9,7 @@
 //! `durable` write that completed is on the medium, whole.
 
 use bytes::Bytes;
+pub use sds_api::answer::DiskError;
 
 /// Names one operation of one device, unique for as long as the store is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,23 +64,6 @@ pub struct DiskRequest {
     pub id: OpId,
     pub class: IoClass,
     pub op: DiskOp,
-}
-
-/// Why an operation failed, as far as a store must tell apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DiskError {
-    /// The medium could not deliver or take the data (EIO and kin).
-    #[error("input/output error")]
-    Io,
-    /// The file system under a file-backed device is full.
-    #[error("no space left on the backing file system")]
-    NoSpace,
-    /// Longer than the watchdog allows; the operation may still land.
-    #[error("operation hung")]
-    Hung,
-    /// The device went away.
-    #[error("device is gone")]
-    Gone,
 }
 
 /// What came of an operation. For reads the bytes, as long as was asked, in an aligned buffer; else empty.

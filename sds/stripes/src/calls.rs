@@ -6,6 +6,7 @@ use sds_api::shards::{ShardBody, ShardMessage};
 
 use crate::cx::{GroupCx, Link};
 use crate::limits::ANSWER_MS;
+use crate::requests::Reply;
 
 struct Call<T> {
     about: T,
@@ -13,17 +14,19 @@ struct Call<T> {
     link: Option<Link>,
     ask: u64,
     sent_at: Nanos,
-    answer: Option<ShardMessage>,
 }
 
 impl<T> Call<T> {
     fn is_over(&self, cx: &GroupCx<'_, '_>) -> bool {
         let is_cut_off = || self.link.is_none() || cx.server().link(self.device) != self.link;
-        self.answer.is_some() || cx.now().ms_since(self.sent_at) >= ANSWER_MS || is_cut_off()
+        cx.is_answered(self.ask) || cx.now().ms_since(self.sent_at) >= ANSWER_MS || is_cut_off()
     }
 
-    fn into_answer(self) -> Answer<T> {
-        let answer = self.answer.filter(|answer| answer.body != ShardBody::Refused);
+    fn end(self, cx: &mut GroupCx<'_, '_>) -> Answer<T> {
+        let answer = match cx.close(self.ask) {
+            Some(Reply::Message(answer)) if answer.body != ShardBody::Refused => Some(answer),
+            _ => None,
+        };
         (self.about, self.device, answer)
     }
 }
@@ -47,31 +50,29 @@ impl<T> Calls<T> {
 
     /// The same for a message with pages. It gets its number here.
     pub(crate) fn send(&mut self, cx: &mut GroupCx<'_, '_>, about: T, device: DeviceId, mut message: ShardMessage) {
-        let (link, ask) = (cx.server().link(device), cx.number());
+        let (link, ask) = (cx.server().link(device), cx.open(Some(device)));
         message.ask = ask;
         if link.is_some() {
             cx.send(device, message);
         }
-        self.0.push(Call { about, device, link, ask, sent_at: cx.now(), answer: None });
-    }
-
-    /// Takes the message if it answers one of these questions.
-    pub(crate) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        let ask = message.as_ref().map(|message| message.ask);
-        if let Some(call) = self.0.iter_mut().find(|call| (Some(call.ask), call.device) == (ask, from)) {
-            call.answer = message.take();
-        }
+        self.0.push(Call { about, device, link, ask, sent_at: cx.now() });
     }
 
     /// All answers, once no question is open.
-    pub(crate) fn take_all(&mut self, cx: &GroupCx<'_, '_>) -> Option<Vec<Answer<T>>> {
+    pub(crate) fn take_all(&mut self, cx: &mut GroupCx<'_, '_>) -> Option<Vec<Answer<T>>> {
         let is_over = self.0.iter().all(|call| call.is_over(cx));
-        is_over.then(|| self.0.drain(..).map(Call::into_answer).collect())
+        is_over.then(|| self.0.drain(..).map(|call| call.end(cx)).collect())
     }
 
     /// The answers of the questions that are over.
-    pub(crate) fn take_ended(&mut self, cx: &GroupCx<'_, '_>) -> Vec<Answer<T>> {
-        self.0.extract_if(.., |call| call.is_over(cx)).map(Call::into_answer).collect()
+    pub(crate) fn take_ended(&mut self, cx: &mut GroupCx<'_, '_>) -> Vec<Answer<T>> {
+        let ended = Vec::from_iter(self.0.extract_if(.., |call| call.is_over(cx)));
+        ended.into_iter().map(|call| call.end(cx)).collect()
+    }
+
+    /// Nobody waits for the open questions any more.
+    pub(crate) fn close(self, cx: &mut GroupCx<'_, '_>) {
+        self.0.into_iter().for_each(|call| _ = cx.close(call.ask));
     }
 
     /// What the open questions are about, who was asked, and when.

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use mdm_api::config::{PgChangeKind, PgConfig};
-use mdm_api::epoch::Nanos;
-use mdm_api::epoch::Version;
+use mdm_api::epoch::{Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
+use sds_api::answer::StoreResult;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
 use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
-use sds_api::store::{LayerContent, Request, Token};
+use sds_api::store::{Request, Token};
 use sds_api::stripe::Stripe;
 use sds_replica::{Recoding, Replica, ResyncBudget, Urgency};
-use sds_store::action::Piece;
 
 use crate::image::EncodeTask;
 use crate::limits::{SLOT_MS, SLOTS_PER_DEVICE};
+use crate::requests::{Owner, Reply, Requests};
 use crate::silence::Silence;
 
 /// A way to a device. While it stays the same, every question over it is answered.
@@ -57,17 +57,6 @@ pub trait Server {
     fn saved_blocks_min(&self) -> usize;
 }
 
-/// What a read through shards has come to.
-#[derive(Clone, Debug)]
-pub enum Decoded {
-    /// The pieces of a read, none of them coded.
-    Pieces(Vec<Piece>),
-    /// A whole layer. Its lost blocks are marked.
-    Layer(LayerKey, LayerContent),
-    /// Too many holders are away (F36).
-    Unavailable,
-}
-
 /// What the server is to do, in the order given.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // fields are named by their meaning
@@ -83,7 +72,7 @@ pub enum Action {
     /// Propose this under the group's present configuration.
     Propose { pg: PgId, change: PgChangeKind },
     /// A read of the replica has ended.
-    Decoded { pg: PgId, token: Token, result: Decoded },
+    Decoded { pg: PgId, token: Token, result: StoreResult },
     /// Tell the replica that this block cannot be read. It stands for all lost blocks of its stripe.
     BadBlock { pg: PgId, layer: LayerKey, block: u16 },
     /// So many bad pages of this device's shards were written again.
@@ -116,6 +105,7 @@ pub(crate) struct Shared {
     pub(crate) number: u64,
     /// The slots of the budget that it has taken, and when.
     pub(crate) slots: BTreeMap<u64, Nanos>,
+    pub(crate) requests: Requests,
     pub(crate) silence: Silence,
     pub(crate) counters: Counters,
 }
@@ -131,11 +121,12 @@ pub struct Cx<'a> {
     pub out: &'a mut Vec<Action>,
 }
 
-/// The same for the work on one group.
+/// The same for one part's work on one group.
 pub(crate) struct GroupCx<'a, 'b> {
     pub(crate) cx: &'a mut Cx<'b>,
     pub(crate) shared: &'a mut Shared,
     pub(crate) pg: PgId,
+    pub(crate) owner: Owner,
 }
 
 impl<'b> GroupCx<'_, 'b> {
@@ -152,17 +143,50 @@ impl<'b> GroupCx<'_, 'b> {
     }
 
     pub(crate) fn number(&mut self) -> u64 {
-        self.shared.number += 1;
-        self.shared.number
+        self.shared.number()
     }
 
     pub(crate) fn act(&mut self, action: Action) {
         self.cx.out.push(action);
     }
 
-    /// Returns the number under which the answer comes.
+    /// Opens a request, and returns its number. `asked` is the device whose message will answer it.
+    pub(crate) fn open(&mut self, asked: Option<DeviceId>) -> u64 {
+        let number = self.number();
+        self.shared.requests.open((self.pg, number), self.owner, asked);
+        number
+    }
+
+    pub(crate) fn is_answered(&self, number: u64) -> bool {
+        self.shared.requests.is_answered((self.pg, number))
+    }
+
+    /// Ends a request, and returns its answer if that has come.
+    pub(crate) fn close(&mut self, number: u64) -> Option<Reply> {
+        self.shared.requests.close((self.pg, number))
+    }
+
+    /// Ends all requests of this owner in the group.
+    pub(crate) fn close_all(&mut self) {
+        self.shared.requests.close_all(self.pg, |owner| owner == self.owner);
+    }
+
+    /// The answer to a request, once it has come.
+    pub(crate) fn take(&mut self, number: u64) -> Option<Reply> {
+        if self.is_answered(number) { self.close(number) } else { None }
+    }
+
+    /// The same for a request to the store or to the reader.
+    pub(crate) fn take_result(&mut self, number: u64) -> Option<StoreResult> {
+        match self.take(number)? {
+            Reply::Store(result) => Some(result),
+            Reply::Message(_) | Reply::Encoded(_) => None,
+        }
+    }
+
+    /// Returns the number under which the answer comes. A commit has none.
     pub(crate) fn ask_store(&mut self, request: Request) -> u64 {
-        let ask = self.number();
+        let ask = if matches!(request, Request::Commit { .. }) { self.number() } else { self.open(None) };
         self.act(Action::Store { pg: self.pg, ask, request });
         ask
     }
@@ -195,6 +219,17 @@ impl<'b> GroupCx<'_, 'b> {
 }
 
 impl Shared {
+    /// A number that this opening has not used yet.
+    pub(crate) fn number(&mut self) -> u64 {
+        self.number += 1;
+        self.number
+    }
+
+    /// For one part's work on one group.
+    pub(crate) fn group<'a, 'b>(&'a mut self, cx: &'a mut Cx<'b>, pg: PgId, owner: Owner) -> GroupCx<'a, 'b> {
+        GroupCx { cx, shared: self, pg, owner }
+    }
+
     /// Gives back the slots of work that takes long, or that was dropped.
     pub(crate) fn expire_slots(&mut self, now: Nanos, budget: &mut ResyncBudget) {
         budget.in_use -= self.slots.extract_if(.., |_, taken| now.ms_since(*taken) >= SLOT_MS).count() as u32;

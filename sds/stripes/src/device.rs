@@ -3,23 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::coding::PositionId;
-use mdm_api::epoch::Nanos;
-use mdm_api::epoch::{Seq, Term};
+use mdm_api::epoch::{Nanos, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use sds_api::answer::{Piece, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::Token;
 use sds_api::stripe::{CodedLayer, shard_group};
-use sds_store::action::{Answer, Piece};
-use sds_store::error::StoreError;
 
-use crate::cx::{Action, Counters, Cx, GroupCx, Shared};
+use crate::cx::{Action, Counters, Cx, Shared};
 use crate::holder::Holder;
 use crate::image::Encoded;
 use crate::limits::{IDLE_TICK_MS, TICK_MS};
 use crate::member::Member;
 use crate::primary::{Coder, Progress};
 use crate::reader::{Client, Ended, Goal, Reader};
+use crate::requests::{Owner, Reply};
 
 /// Erasure coding on one device, from its opening to its end.
 pub struct Stripes {
@@ -91,6 +90,7 @@ impl Stripes {
             self.busy.insert(pg);
         } else {
             self.coders.remove(&pg);
+            self.shared.requests.close_all(pg, |owner| owner == Owner::Primary);
         }
     }
 
@@ -98,6 +98,7 @@ impl Stripes {
     pub fn end_group(&mut self, pg: PgId) {
         self.coders.remove(&pg);
         self.reader.cancel(pg);
+        self.shared.requests.close_all(pg, |owner| matches!(owner, Owner::Primary | Owner::Read(_)));
     }
 
     /// A replica has read these blocks, and some of the pieces are coded.
@@ -122,7 +123,8 @@ impl Stripes {
     /// A message has come from a device that knows the group in this term.
     pub fn receive(&mut self, cx: &mut Cx<'_>, (pg, term, from): (PgId, Term, DeviceId), message: ShardMessage) {
         self.shared.silence.end(from);
-        let group = &mut GroupCx { cx, shared: &mut self.shared, pg };
+        let is_for_holder = matches!(message.body, ShardBody::Read { .. } | ShardBody::Order { .. });
+        let group = &mut self.shared.group(cx, pg, if is_for_holder { Owner::Holder } else { Owner::Member });
         let asker = (from, message.ask);
         // A device without the group would name nothing.
         let member = group.server().replica(pg).filter(|replica| replica.is_complete() && !replica.is_suspect());
@@ -144,38 +146,21 @@ impl Stripes {
                 group.answer(asker, ShardBody::Refused)
             }
             ShardBody::Damaged(numbers) => self.note_damage(pg, numbers),
-            _ => {
-                let mut message = Some(message);
-                self.reader.offer(group, from, &mut message);
-                if let Some(coder) = self.coders.get_mut(&pg).filter(|_| message.is_some()) {
-                    coder.offer(from, &mut message);
-                    self.advance(cx, pg);
-                }
-            }
+            _ => self.answered(cx, (pg, message.ask), Some(from), Reply::Message(message)),
         }
         self.finish(cx);
     }
 
     /// The store has answered an [`Action::Store`].
-    pub fn store_done(&mut self, cx: &mut Cx<'_>, pg: PgId, ask: u64, result: Result<Answer, StoreError>) {
-        let (group, mut result) = (&mut GroupCx { cx, shared: &mut self.shared, pg }, Some(result));
-        self.holder.offer_result(group, ask, &mut result);
-        self.member.offer_result(group, ask, &mut result);
-        self.reader.offer_result(group, ask, &mut result);
-        if let Some(coder) = self.coders.get_mut(&pg).filter(|_| result.is_some()) {
-            coder.offer_result(ask, &mut result);
-            self.advance(cx, pg);
-        }
+    pub fn store_done(&mut self, cx: &mut Cx<'_>, pg: PgId, ask: u64, result: StoreResult) {
+        self.answered(cx, (pg, ask), None, Reply::Store(result));
         self.finish(cx);
     }
 
     /// The task of an [`Action::Encode`] has ended.
     pub fn encoded(&mut self, cx: &mut Cx<'_>, pg: PgId, encoded: Encoded) {
-        if let Some(coder) = self.coders.get_mut(&pg) {
-            coder.encoded(encoded);
-            self.advance(cx, pg);
-            self.finish(cx);
-        }
+        self.answered(cx, (pg, encoded.id), None, Reply::Encoded(encoded));
+        self.finish(cx);
     }
 
     /// See [`sds_store::store::Store::take_ended_stripes`].
@@ -190,12 +175,12 @@ impl Stripes {
 
     /// The store wants a state of the shard layers' group.
     pub fn want_state(&mut self, cx: &mut Cx<'_>) {
-        self.holder.want_state(&mut GroupCx { cx, shared: &mut self.shared, pg: self.own });
+        self.holder.want_state(&mut self.shared.group(cx, self.own, Owner::Holder));
     }
 
     /// Drops the shard layers of a position.
     pub fn forget(&mut self, cx: &mut Cx<'_>, pg: PgId, position: PositionId) {
-        self.holder.forget(&mut GroupCx { cx, shared: &mut self.shared, pg }, position);
+        self.holder.forget(&mut self.shared.group(cx, pg, Owner::Holder), position);
     }
 
     /// Time has passed, or a link has changed.
@@ -212,6 +197,28 @@ impl Stripes {
         self.finish(cx);
     }
 
+    /// Panics if a request is open whose owner has ended or has nothing to do: nobody would ever close it.
+    pub fn check_invariants(&self) {
+        for (pg, owner) in self.shared.requests.owners() {
+            let is_waiting = match owner {
+                Owner::Holder | Owner::Member => true,
+                Owner::Read(number) => self.reader.is_running((pg, number)),
+                Owner::Primary => self.coders.get(&pg).is_some_and(Coder::is_busy),
+            };
+            assert!(is_waiting, "{owner:?} has left a request of group {pg} open");
+        }
+    }
+
+    /// Keeps the answer to a request, and lets its owner go on.
+    fn answered(&mut self, cx: &mut Cx<'_>, (pg, ask): (PgId, u64), from: Option<DeviceId>, reply: Reply) {
+        match self.shared.requests.answer((pg, ask), from, reply) {
+            Some(owner @ Owner::Holder) => self.holder.resume(&mut self.shared.group(cx, pg, owner), ask),
+            Some(owner @ Owner::Member) => self.member.resume(&mut self.shared.group(cx, pg, owner), ask),
+            Some(Owner::Read(number)) => self.reader.advance(cx, &mut self.shared, (pg, number)),
+            Some(Owner::Primary) | None => self.advance(cx, pg),
+        }
+    }
+
     fn note_damage(&mut self, pg: PgId, numbers: Vec<u32>) {
         if let Some(coder) = self.coders.get_mut(&pg) {
             numbers.into_iter().for_each(|number| coder.note_damage(number));
@@ -220,7 +227,7 @@ impl Stripes {
 
     fn advance(&mut self, cx: &mut Cx<'_>, pg: PgId) {
         let Some(coder) = self.coders.get_mut(&pg) else { return };
-        coder.advance(&mut GroupCx { cx, shared: &mut self.shared, pg }, &mut self.reader);
+        coder.advance(&mut self.shared.group(cx, pg, Owner::Primary), &mut self.reader);
         if coder.is_busy() {
             self.busy.insert(pg);
         }
@@ -230,10 +237,9 @@ impl Stripes {
     fn finish(&mut self, cx: &mut Cx<'_>) {
         for Ended { pg, client, result, gaps } in self.reader.take_ended(cx, &mut self.shared) {
             self.note_damage(pg, gaps);
-            match (client, self.coders.get_mut(&pg)) {
-                (Client::Replica(token), _) => cx.out.push(Action::Decoded { pg, token, result }),
-                (Client::Encoder(ask), Some(coder)) => coder.decoded(ask, result),
-                (Client::Encoder(_), None) => {}
+            match client {
+                Client::Replica(token) => cx.out.push(Action::Decoded { pg, token, result }),
+                Client::Encoder(ask) => _ = self.shared.requests.answer((pg, ask), None, Reply::Store(result)),
             }
         }
     }

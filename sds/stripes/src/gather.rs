@@ -75,8 +75,9 @@ impl Gather {
         self.wanted.iter().map(|pages| usize::from(pages.count()) * BLOCK_BYTES).sum()
     }
 
-    pub(crate) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        self.calls.offer(from, message);
+    /// Questions may still be open, to holders that were too slow.
+    pub(crate) fn close(self, cx: &mut GroupCx<'_, '_>) {
+        self.calls.close(cx);
     }
 
     /// Takes the answers, and asks for what is still missing. `None` while questions are open.

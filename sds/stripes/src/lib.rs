@@ -26,9 +26,10 @@ pub mod limits;
 mod member;
 mod primary;
 mod reader;
+mod requests;
 mod silence;
 
-pub use cx::{Action, Counters, Cx, Decoded, Link, Server};
+pub use cx::{Action, Counters, Cx, Link, Server};
 pub use device::Stripes;
 pub use image::{EncodeTask, Encoded};
 pub use primary::Progress;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::LayerDigest;
@@ -11,8 +12,6 @@ use sds_api::listing::{Page, Query};
 use sds_api::shards::ShardBody;
 use sds_api::store::Request;
 use sds_api::stripe::{BatchId, NamedStripe};
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use crate::cx::GroupCx;
 use crate::limits::BATCH_LAYERS;
@@ -67,14 +66,10 @@ impl Member {
         }
     }
 
-    pub(crate) fn offer_result(
-        &mut self,
-        cx: &mut GroupCx<'_, '_>,
-        ask: u64,
-        result: &mut Option<Result<Answer, StoreError>>,
-    ) {
+    /// The store has answered this request.
+    pub(crate) fn resume(&mut self, cx: &mut GroupCx<'_, '_>, ask: u64) {
         let Some((asker, question)) = self.0.remove(&ask) else { return };
-        match (question, result.take()) {
+        match (question, cx.take_result(ask)) {
             (Question::Digests(left, mut found), Some(Ok(Answer::Digest(digest)))) => {
                 found.push(digest);
                 self.next_digest(cx, asker, left, found);

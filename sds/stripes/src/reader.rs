@@ -5,19 +5,19 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, BlockError, Piece, PieceContent, StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::lost::MARK;
-use sds_api::shards::ShardMessage;
 use sds_api::store::{Request, Token};
 use sds_api::stripe::{BatchId, CodedLayer, Stripe};
-use sds_store::action::{Answer, Piece, PieceContent};
-use sds_store::error::{BlockError, StoreError};
 
 use crate::code::Decoder;
-use crate::cx::{Cx, Decoded, GroupCx, Shared};
+use crate::cx::{Cx, GroupCx, Shared};
 use crate::gather::{Gather, Outcome};
 use crate::image;
+use crate::requests::Owner;
 
 /// Who waits for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,12 +75,18 @@ impl Job {
     }
 
     /// `None` while it goes on.
-    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, decoder: &mut Decoder) -> Option<Decoded> {
+    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, decoder: &mut Decoder) -> Option<StoreResult> {
+        if let (Some(ask), Goal::Pieces { pieces, .. }) = (self.planning, &mut self.goal) {
+            // The store refuses a read only if it has failed, and that ends the group here.
+            let Ok(Answer::Read(new)) = cx.take_result(ask)? else { return None };
+            *pieces = new;
+            (self.gathers, self.planning) = (self.goal.gathers(), None);
+        }
         let outcomes = Vec::from_iter(self.gathers.iter_mut().map(|gather| gather.advance(cx, decoder)));
         if outcomes.contains(&Some(Outcome::Unavailable)) {
-            return Some(Decoded::Unavailable);
+            return Some(Err(StoreError::Unavailable));
         }
-        if self.planning.is_some() || outcomes.contains(&None) {
+        if outcomes.contains(&None) {
             return None;
         }
         let lost = self.gathers.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Some(Outcome::Lost));
@@ -88,17 +94,17 @@ impl Job {
         match &mut self.goal {
             &mut Goal::Pieces { layer, blocks, .. } if !news.is_empty() => {
                 self.failed.extend(news);
-                self.gathers.clear();
+                self.gathers.drain(..).for_each(|gather| gather.close(cx));
                 self.planning = Some(cx.ask_store(Request::Read { layer, blocks }));
                 None
             }
-            Goal::Pieces { pieces, .. } => Some(Decoded::Pieces(
+            Goal::Pieces { pieces, .. } => Some(Ok(Answer::Read(
                 std::mem::take(pieces).into_iter().flat_map(|piece| decoded(piece, &self.gathers)).collect(),
-            )),
-            Goal::Layer(key, layer) => {
+            ))),
+            Goal::Layer(_, layer) => {
                 let blocks = image::blocks(&layer.stripe, &layer.checksums, |place| self.gathers[0].page(place));
                 let marked = blocks.into_iter().map(|block| block.unwrap_or(Bytes::from_static(&MARK)));
-                Some(Decoded::Layer(*key, layer.with_cold_blocks(marked)))
+                Some(Ok(Answer::Captured(layer.with_cold_blocks(marked))))
             }
         }
     }
@@ -120,11 +126,28 @@ fn decoded(piece: Piece, gathers: &[Gather]) -> Vec<Piece> {
     piece.blocks.iter().zip(blocks).zip(checksums).map(one).collect()
 }
 
+/// A replica gets no layer with lost blocks, but their numbers.
+fn for_replica(goal: &Goal, result: StoreResult) -> StoreResult {
+    let (layer, blocks) = match (goal, &result) {
+        (Goal::Layer(layer, _), Ok(Answer::Captured(content))) => (*layer, content.lost().collect()),
+        // The read is repeated after a repair. If the first one fails, all members would search the same shards for each other block.
+        (_, Ok(Answer::Read(pieces))) => {
+            let first_bad = pieces.iter().find_map(|piece| match piece.content {
+                PieceContent::Bad { layer, .. } => Some((layer, BlockMap::from_iter([piece.blocks.first()]))),
+                _ => None,
+            });
+            first_bad.unwrap_or_default()
+        }
+        _ => return result,
+    };
+    if blocks.is_empty() { result } else { Err(StoreError::BadBlocks { layer, blocks }) }
+}
+
 /// A read that has ended.
 pub(crate) struct Ended {
     pub(crate) pg: PgId,
     pub(crate) client: Client,
-    pub(crate) result: Decoded,
+    pub(crate) result: StoreResult,
     /// The batch numbers of which a complete holder has lacked a page.
     pub(crate) gaps: Vec<u32>,
 }
@@ -157,47 +180,32 @@ impl Reader {
         self.waiting.retain(|job| job.pg != pg);
     }
 
-    pub(crate) fn offer(&mut self, cx: &mut GroupCx<'_, '_>, from: DeviceId, message: &mut Option<ShardMessage>) {
-        let taker = self.running.range_mut((cx.pg, 0)..=(cx.pg, u64::MAX)).find_map(|(id, (job, _))| {
-            job.gathers.iter_mut().for_each(|gather| gather.offer(from, message));
-            message.is_none().then_some(*id)
-        });
-        taker.into_iter().for_each(|id| self.advance(cx, id));
-    }
-
-    pub(crate) fn offer_result(
-        &mut self,
-        cx: &mut GroupCx<'_, '_>,
-        ask: u64,
-        result: &mut Option<Result<Answer, StoreError>>,
-    ) {
-        let mut of_group = self.running.range_mut((cx.pg, 0)..=(cx.pg, u64::MAX));
-        let Some((&id, (job, _))) = of_group.find(|(_, (job, _))| job.planning == Some(ask)) else { return };
-        if let (Some(Ok(Answer::Read(new))), Goal::Pieces { pieces, .. }) = (result.take(), &mut job.goal) {
-            *pieces = new;
-            (job.gathers, job.planning) = (job.goal.gathers(), None);
-            self.advance(cx, id);
-        }
-    }
-
     /// Looks for silent holders and for links that have changed.
     pub(crate) fn tick(&mut self, cx: &mut Cx<'_>, shared: &mut Shared) {
         for id in Vec::from_iter(self.running.keys().copied()) {
-            self.advance(&mut GroupCx { cx, shared, pg: id.0 }, id);
+            self.advance(cx, shared, id);
         }
     }
 
-    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, id: (PgId, u64)) {
+    pub(crate) fn is_running(&self, id: (PgId, u64)) -> bool {
+        self.running.contains_key(&id)
+    }
+
+    /// Goes on with one read.
+    pub(crate) fn advance(&mut self, cx: &mut Cx<'_>, shared: &mut Shared, id: (PgId, u64)) {
+        let cx = &mut shared.group(cx, id.0, Owner::Read(id.1));
         let Some(result) = self.running.get_mut(&id).and_then(|(job, _)| job.advance(cx, &mut self.decoder)) else {
             return;
         };
-        let (Job { pg, client, gathers, .. }, bytes) = self.running.remove(&id).expect("it was just there");
+        let (Job { pg, client, goal, gathers, .. }, bytes) = self.running.remove(&id).expect("it was just there");
         self.running_bytes -= bytes;
         // The filler has a layer salvaged when it cannot rebuild the stripe. A report would make it try again for ever.
-        let is_lost = matches!((client, &result), (Client::Encoder(_), Decoded::Layer(_, layer)) if layer.lost().next().is_some());
+        let is_lost = matches!((client, &result), (Client::Encoder(_), Ok(Answer::Captured(layer))) if layer.lost().next().is_some());
         let gaps =
             gathers.iter().filter(|gather| gather.has_gap() && !is_lost).map(|gather| gather.stripe().batch().number);
+        let result = if matches!(client, Client::Replica(_)) { for_replica(&goal, result) } else { result };
         self.ended.push(Ended { pg, client, result, gaps: gaps.collect() });
+        gathers.into_iter().for_each(|gather| gather.close(cx));
     }
 
     /// Begins the reads for which there is room, and returns those that have ended.
@@ -206,11 +214,10 @@ impl Reader {
             && self.running_bytes < cx.server.read_bytes_max()
             && let Some(job) = self.waiting.pop_front()
         {
-            let cx = &mut GroupCx { cx, shared, pg: job.pg };
-            let (id, bytes) = ((job.pg, cx.number()), job.bytes());
+            let (id, bytes) = ((job.pg, shared.number()), job.bytes());
             self.running_bytes += bytes;
             self.running.insert(id, (job, bytes));
-            self.advance(cx, id);
+            self.advance(cx, shared, id);
         }
         std::mem::take(&mut self.ended)
     }

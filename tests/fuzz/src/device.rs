@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, SnapSeq};
+use random::Random;
+use sds_api::answer::Answer;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
 use sds_api::store::{Request, Token};
-use sds_store::action::{Action, Answer};
+use sds_store::action::Action;
 use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest};
 use sds_store::open::{OpenParameters, Opener};
 use sds_store::store::Store;
-
-use random::Random;
 
 const SIZE: u64 = 8 << 20;
 const PAGE: usize = 4096;

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use mdm_api::epoch::Version;
 use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::shard_group;
-use sds_store::action::{Answer, PieceContent};
-use sds_store::error::StoreError;
 use serde_json::json;
 
 use crate::image::OfflineStore;

@@ -9,9 +9,9 @@ use mdm_api::limits::PG_COUNT_MAX;
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use mdm_api::text;
 use mdm_core::State;
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::store::Request;
-use sds_store::action::Answer;
 use serde_json::json;
 
 use crate::image::OfflineStore;

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Epoch, Term, Version};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
+use sds_api::answer::Answer;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::LayerContent;
 use sds_store::format::{FormatParameters, Formatter};
@@ -77,9 +78,7 @@ fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -
         while store.upkeep(Nanos(0), out) {}
     }
     let answer = |outcome| match outcome {
-        Outcome::Durable { token, .. } | Outcome::Replica { token, result: Ok(StoreDone::Durable), .. } => {
-            Some(token.0)
-        }
+        Outcome::Durable { token, .. } | Outcome::Replica { token, result: Ok(Answer::Done), .. } => Some(token.0),
         Outcome::Failed { reason } => panic!("{reason}"),
         _ => None,
     };

@@ -10,25 +10,24 @@ mod server;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::config::{PgChange, PgChangeKind};
-use mdm_api::epoch::Nanos;
-use mdm_api::epoch::Term;
+use mdm_api::epoch::{Nanos, Term};
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::mutants::{self, Mutant};
 use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::shards::{ShardBody, ShardMessage};
 use sds_api::stripe::shard_group;
-use sds_replica::{Event as ReplicaEvent, StoreDone};
-use sds_stripes::{Action as StripeAction, Cx, Decoded, Stripes};
+use sds_replica::Event as ReplicaEvent;
+use sds_stripes::{Action as StripeAction, Cx, Stripes};
 
 use self::estimates::Estimates;
 use self::mirrored::MirroredTrees;
 use self::positions::PositionChecks;
-pub(crate) use self::positions::positions_in;
 use self::server::ServerView;
 use crate::action::{Action, Severity};
 use crate::devices::Stage;
 use crate::node::{Node, Work};
-use crate::translate;
+
+pub(crate) use self::positions::positions_in;
 
 pub(crate) struct Coding {
     devices: BTreeMap<DeviceId, Box<Stripes>>,
@@ -180,7 +179,7 @@ impl Node {
             }
             StripeAction::Propose { pg, change } => self.propose_about_shards(pg, device, change, out),
             StripeAction::Decoded { pg, token, result } => {
-                self.step_replica(pg, device, ReplicaEvent::Store { token, result: Ok(read_done(result)) }, out);
+                self.step_replica(pg, device, ReplicaEvent::Store { token, result }, out);
             }
             StripeAction::BadBlock { pg, layer, block } => {
                 self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::BadBlock { layer, block } });
@@ -205,20 +204,5 @@ impl Node {
         if let Some((config, incarnation)) = self.map.pg(pg).zip(self.incarnation()) {
             self.propose(PgChange { pg, epoch: config.epoch, proposer, incarnation, kind }, out);
         }
-    }
-}
-
-fn read_done(result: Decoded) -> StoreDone {
-    match result {
-        Decoded::Pieces(pieces) => match translate::read_done(pieces) {
-            // The read is repeated after a repair. If the first one fails, all members would search the same shards for each other block.
-            StoreDone::BadBlocks(layer, blocks) => StoreDone::BadBlocks(layer, blocks.into_iter().take(1).collect()),
-            done => done,
-        },
-        Decoded::Layer(layer, content) if content.lost().next().is_some() => {
-            StoreDone::BadBlocks(layer, content.lost().collect())
-        }
-        Decoded::Layer(_, content) => StoreDone::Layer(Some(content)),
-        Decoded::Unavailable => StoreDone::Unavailable,
     }
 }

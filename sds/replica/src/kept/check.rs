@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::epoch::Nanos;
+use sds_api::answer::{Answer, StoreError, StoreResult};
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::listing::{LAST_LAYER, Page, Query};
 use sds_api::store::Request;
 
 use crate::budget::charge;
-use crate::event::StoreDone;
 use crate::limits::{CHECK_AGAIN_DOUBLINGS_MAX, CHECK_AGAIN_MS, COPY_BATCH_LAYERS};
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
@@ -151,21 +151,21 @@ impl Replica {
     }
 
     /// The store has listed a page, or read a layer.
-    pub(crate) fn check_read(&mut self, cx: &mut Cx<'_>, number: u64, done: StoreDone) {
+    pub(crate) fn check_read(&mut self, cx: &mut Cx<'_>, number: u64, result: StoreResult) {
         let Some(check) = self.check() else { return };
-        match (done, check.batch.get(&number).copied()) {
-            (StoreDone::Page(Page::Layers { layers, next }), _) if check.stage == (Stage::Listing { number }) => {
+        match (result, check.batch.get(&number).copied()) {
+            (Ok(Answer::Page(Page::Layers { layers, next })), _) if check.stage == (Stage::Listing { number }) => {
                 let with_data = layers.iter().filter(|layer| layer.blocks > 0);
                 check.waiting = with_data.map(|layer| (layer.key, layer.blocks)).collect();
                 check.stage = Stage::Reading { next };
             }
             // The kept copy may have the last plain blocks of this stripe.
-            (StoreDone::Coded(content), Some(read)) => self.decode(cx, Purpose::Check(number), read.layer, content),
-            (StoreDone::Layer(_), Some(read)) => {
+            (Ok(Answer::Coded(content)), Some(read)) => self.decode(cx, Purpose::Check(number), read.layer, content),
+            (Ok(Answer::Captured(_)), Some(read)) => {
                 self.blocks_are_good(read.layer, BlockRange::WHOLE);
                 self.end_check_read(cx, number, true);
             }
-            (StoreDone::BadBlocks(layer, blocks), Some(read)) if !read.is_repaired => {
+            (Err(StoreError::BadBlocks { layer, blocks }), Some(read)) if !read.is_repaired => {
                 self.start_repair(cx, Requester::Check(number), layer, blocks, Some(BlockRange::WHOLE));
             }
             _ => self.end_check_read(cx, number, false),

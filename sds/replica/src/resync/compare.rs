@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::{SnapSeq, Version};
 use mdm_api::ids::{DeviceId, VtreeId};
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{LAST_LAYER, ListedLayer, Page, Query, key_after};
@@ -11,7 +12,6 @@ use sds_api::peer::PeerBody;
 use sds_api::store::Request;
 
 use super::{Phase, Resync, Wanted};
-use crate::event::StoreDone;
 use crate::replica::{Cx, Purpose, Replica};
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -117,8 +117,9 @@ impl Replica {
     }
 
     /// The own store has listed a page.
-    pub(crate) fn own_listing_done(&mut self, learner: DeviceId, stream: u64, done: StoreDone) {
-        if let (StoreDone::Page(Page::Layers { layers, next }), Some(resync)) = (done, self.resync(learner, stream)) {
+    pub(crate) fn own_listing_done(&mut self, learner: DeviceId, stream: u64, result: StoreResult) {
+        if let (Ok(Answer::Page(Page::Layers { layers, next })), Some(resync)) = (result, self.resync(learner, stream))
+        {
             resync.join_page(&layers, next);
         }
     }

@@ -4,6 +4,7 @@
 use mdm_api::epoch::Seq;
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, StoreError, StoreResult};
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
@@ -11,11 +12,9 @@ use sds_api::peer::{LAYERS_PER_MESSAGE_MAX, PeerBody};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::CodedLayer;
 
-use super::StripeCheck;
 use super::patch::cut;
-use super::{Current, Phase, Resync};
+use super::{Current, Phase, Resync, StripeCheck};
 use crate::budget::charge;
-use crate::event::StoreDone;
 use crate::leader::{Member, Stage};
 use crate::limits::{COPY_BATCH_LAYERS, COPY_REPAIRS_AT_ONCE, COPY_WINDOW};
 use crate::overlap::Mode;
@@ -183,37 +182,38 @@ impl Replica {
         learner: DeviceId,
         stream: u64,
         layer: LayerKey,
-        done: StoreDone,
+        result: StoreResult,
     ) {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer).copied()) else {
             return;
         };
-        match done {
-            StoreDone::Layer(_) | StoreDone::Coded(_) if current.is_dropped => {
+        match result {
+            Ok(_) | Err(StoreError::NotFound) if current.is_dropped => {
                 self.send_copy(cx, learner, stream, current, None)
             }
-            StoreDone::Layer(_) if current.stripe == StripeCheck::Reading => {
+            Ok(Answer::Captured(_)) | Err(StoreError::NotFound) if current.stripe == StripeCheck::Reading => {
                 self.capture_again(cx, (learner, stream), layer, StripeCheck::Passed)
             }
-            StoreDone::Layer(None) => self.send_copy(cx, learner, stream, current, None),
-            StoreDone::Layer(Some(copy)) => self.copy_captured(cx, (learner, stream), current, Captured::Plain(copy)),
-            StoreDone::Coded(copy) => self.coded_layer_captured(cx, (learner, stream), current, copy),
-            StoreDone::Unavailable => self.put_off(cx, learner, stream, current),
-            StoreDone::BadBlocks(_, blocks)
-                if current.salvaging || self.stays_stuck(learner, stream, layer, &blocks) =>
+            Err(StoreError::NotFound) => self.send_copy(cx, learner, stream, current, None),
+            Ok(Answer::Captured(copy)) => self.copy_captured(cx, (learner, stream), current, Captured::Plain(copy)),
+            Ok(Answer::Coded(copy)) => self.coded_layer_captured(cx, (learner, stream), current, copy),
+            Err(StoreError::Unavailable) => self.put_off(cx, learner, stream, current),
+            Err(StoreError::BadBlocks { blocks, .. })
+                if current.salvaging || self.stays_stuck(learner, stream, layer, blocks) =>
             {
                 self.put_off(cx, learner, stream, current)
             }
-            StoreDone::BadBlocks(_, blocks) => self.repair_for_copy(cx, learner, stream, layer, &blocks),
+            Err(StoreError::BadBlocks { blocks, .. }) => self.repair_for_copy(cx, learner, stream, layer, blocks),
             _ => {}
         }
     }
 
     /// True if no other copy had these blocks at the last try, and they are too many to be copied as lost yet.
-    fn stays_stuck(&mut self, learner: DeviceId, stream: u64, layer: LayerKey, bad: &[u16]) -> bool {
+    fn stays_stuck(&mut self, learner: DeviceId, stream: u64, layer: LayerKey, bad: BlockMap) -> bool {
         let now = self.now;
         self.resync(learner, stream).is_some_and(|resync| {
-            resync.pending.get(&layer).is_some_and(|wanted| wanted.has_no_source) && resync.waits_with(bad.len(), now)
+            resync.pending.get(&layer).is_some_and(|wanted| wanted.has_no_source)
+                && resync.waits_with(bad.count().into(), now)
         })
     }
 
@@ -273,12 +273,12 @@ impl Replica {
 
     /// Divides many blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
     /// waiting for this copy.
-    fn repair_for_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, layer: LayerKey, blocks: &[u16]) {
+    fn repair_for_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, layer: LayerKey, blocks: BlockMap) {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
-        let repairs = (blocks.len() / COPY_REPAIRS_AT_ONCE).clamp(1, COPY_REPAIRS_AT_ONCE);
+        let repairs = (usize::from(blocks.count()) / COPY_REPAIRS_AT_ONCE).clamp(1, COPY_REPAIRS_AT_ONCE);
         current.repairs = repairs;
         for first in 0..repairs {
-            let part = blocks.iter().skip(first).step_by(repairs).copied().collect();
+            let part = blocks.iter().skip(first).step_by(repairs).collect();
             self.start_repair(cx, Requester::Copy { learner, stream }, layer, part, None);
         }
     }

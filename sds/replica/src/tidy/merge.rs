@@ -9,6 +9,7 @@
 //! Always true: no merge writes to a layer while its drop is not committed. Nobody would remove that layer again.
 
 use bytes::Bytes;
+use sds_api::answer::{Answer, StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::entry::EntryBody;
 use sds_api::merge::LayerMaps;
@@ -20,7 +21,6 @@ use super::way::{Reason, Way};
 use super::writes;
 use crate::budget::charge;
 use crate::credits::{CreditCheck, Ticket, write_cost};
-use crate::event::StoreDone;
 use crate::limits::{MERGES_AT_ONCE, MERGES_AT_ONCE_BEHIND, MERGES_IN_A_ROW};
 use crate::overlap::Mode;
 use crate::replica::{Cx, Purpose, Replica};
@@ -168,8 +168,9 @@ impl Replica {
         }
     }
 
-    pub(crate) fn merge_maps(&mut self, (lock, at): (u64, usize), done: &StoreDone) {
-        if let (&StoreDone::Maps { present, zeroed, has_packs, is_coded }, Some(merge)) = (done, self.merge_under(lock))
+    pub(crate) fn merge_maps(&mut self, (lock, at): (u64, usize), result: &StoreResult) {
+        if let (&Ok(Answer::Maps { present, zeroed, has_packs, is_coded }), Some(merge)) =
+            (result, self.merge_under(lock))
         {
             let maps = LayerMaps { present, zeroed };
             merge.sides[at] = Some(Side { key: merge.step.layers[at], maps, is_packed: has_packs, is_coded });
@@ -205,16 +206,16 @@ impl Replica {
 
     fn read_source(&mut self, cx: &mut Cx<'_>, lock: u64, layer: LayerKey, writes: Option<Direction>) {
         self.set_stage(lock, Stage::Reading(writes));
-        self.store(cx, Purpose::MergeSource { lock }, Request::Capture { layer });
+        self.store(cx, Purpose::MergeSource { lock, layer }, Request::Capture { layer });
     }
 
     /// The source has been read.
-    pub(crate) fn merge_source(&mut self, cx: &mut Cx<'_>, lock: u64, done: StoreDone) {
+    pub(crate) fn merge_source(&mut self, cx: &mut Cx<'_>, (lock, layer): (u64, LayerKey), result: StoreResult) {
         let pool = self.me.pg.pool;
         let Some(merge) = self.merge_under(lock) else { return };
         let (Some(pair), &Stage::Reading(direction)) = (merge.pair(), &merge.stage) else { return };
-        match done {
-            StoreDone::Layer(Some(copy)) => {
+        match result {
+            Ok(Answer::Captured(copy)) => {
                 let bytes: usize = copy.data.iter().map(Bytes::len).sum();
                 let budget = cx.budget(pool);
                 budget.merges.charged += charge(bytes);
@@ -224,14 +225,11 @@ impl Replica {
                     merge.stage = Stage::Ordering(writes::entries(&pair, direction, Some(&copy)));
                 }
             }
-            StoreDone::Coded(content) => {
-                let source = direction.map_or(pair.keys()[0], |direction| pair.sides(direction)[0].key);
-                self.decode(cx, Purpose::MergeSource { lock }, source, content);
-            }
-            StoreDone::BadBlocks(layer, blocks) => {
+            Ok(Answer::Coded(content)) => self.decode(cx, Purpose::MergeSource { lock, layer }, layer, content),
+            Err(StoreError::BadBlocks { layer, blocks }) => {
                 merge.stage = Stage::Unreadable;
                 // They are repaired as those that a scrub finds.
-                blocks.into_iter().for_each(|block| self.on_bad_block(layer, block));
+                blocks.iter().for_each(|block| self.on_bad_block(layer, block));
             }
             _ => self.end_merge(cx, lock, End::PutOff),
         }

@@ -27,6 +27,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mdm_api::epoch::Seq;
+use merge::Merge;
+use plan::{Plan, Situation, Step};
+use room::RoomPoll;
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::{BlockRange, CHUNK_AUS, ChunkId, LayerKey};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{FamilyKey, Page, Query};
@@ -34,16 +38,13 @@ use sds_api::store::Request;
 
 use crate::action::{Action, MergeBacklog};
 use crate::credits::{CreditCheck, Ticket, write_cost};
-use crate::event::StoreDone;
 use crate::leader::TransferState;
 use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX, TIDY_DROPS_AT_ONCE};
 use crate::replica::{Cx, Purpose, Replica};
 use crate::role::Role;
 use crate::tree::Trees;
-use merge::Merge;
+
 pub(crate) use plan::History;
-use plan::{Plan, Situation, Step};
-use room::RoomPoll;
 pub use writes::written;
 
 /// What a pass lists next.
@@ -140,9 +141,9 @@ impl Replica {
         self.leader.as_mut()?.tidying.as_deref_mut()
     }
 
-    pub(crate) fn tidy_listed(&mut self, cx: &mut Cx<'_>, done: StoreDone) {
+    pub(crate) fn tidy_listed(&mut self, cx: &mut Cx<'_>, result: StoreResult) {
         let leader = self.lead();
-        let (StoreDone::Page(page), Some(tidying)) = (done, &mut leader.tidying) else { return };
+        let (Ok(Answer::Page(page)), Some(tidying)) = (result, &mut leader.tidying) else { return };
         let touched = tidying.listing.take().unwrap_or_default();
         match (tidying.stage, page) {
             (_, Page::Families { families, next }) => {

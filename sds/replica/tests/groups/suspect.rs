@@ -8,12 +8,13 @@ use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId, StoragePoolId};
 use mdm_api::timing::Timing;
+use sds_api::answer::Answer;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::Request;
 use sds_replica::{
     Action, Context, Credits, Event, Identity, Leases, MemberLocation, Recovered, Replica, ResyncBudget,
-    RetainedBudget, StoreDone, Urgency,
+    RetainedBudget, Urgency,
 };
 
 const PG: PgId = PgId { pool: StoragePoolId(1), index: 0 };
@@ -77,7 +78,7 @@ impl Learner {
             for action in actions {
                 if let Action::Store { token, request } = action {
                     asked.push(request);
-                    events.insert(0, Event::Store { token, result: Ok(StoreDone::Durable) });
+                    events.insert(0, Event::Store { token, result: Ok(Answer::Done) });
                 }
             }
         }

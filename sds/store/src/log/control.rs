@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::StoreError;
 use sds_api::block::{BLOCK_BYTES, LayerKey};
 use sds_api::store::Token;
 
-use crate::error::StoreError;
 use crate::journal::Purpose;
 use crate::journal::record::Record;
 use crate::log::GroupLogs;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Term};
 use mdm_api::ids::PgId;
+use sds_api::answer::StoreError;
 use sds_api::store::Token;
 
 use crate::action::{Accepted, Action};
-use crate::error::StoreError;
 use crate::journal::record::{COMMIT_BYTES, Record};
 use crate::journal::{Journal, Purpose};
 use crate::limits::{STATE_BYTES_MAX, STATES_SHARE};

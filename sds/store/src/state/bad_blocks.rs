@@ -1,9 +1,9 @@
 //! Reports the bad blocks that the store finds by its own reads.
 
+use sds_api::answer::{BlockError, Piece, PieceContent};
 use sds_api::block::LayerKey;
 
-use crate::action::{Action, Piece, PieceContent};
-use crate::error::BlockError;
+use crate::action::Action;
 use crate::io::DiskError;
 use crate::layer::Layer;
 use crate::state::State;

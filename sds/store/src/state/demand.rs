@@ -1,10 +1,10 @@
 //! Decides when a checkpoint is due, and refuses what has to wait for one.
 
 use mdm_api::epoch::Nanos;
+use sds_api::answer::StoreError;
 use sds_api::block::LayerKey;
 use sds_api::store::Token;
 
-use crate::error::StoreError;
 use crate::layout::Geometry;
 use crate::limits::{CHECKPOINT_IDLE_MS, QUARANTINE_AGE_MS};
 use crate::state::State;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::Piece;
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Token};
 
-use crate::action::Piece;
 use crate::entries::MergeId;
 use crate::pack::record::Pack;
 use crate::placement::Placement;

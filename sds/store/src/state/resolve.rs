@@ -2,12 +2,12 @@
 
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
+use sds_api::answer::Answer;
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
 use sds_api::merge::LayerMaps;
 
-use crate::action::Answer;
 use crate::layer::{Effect, Layer, Pending};
 use crate::log::group::{LogEntry, Pg};
 use crate::pack::cache::SegmentKey;

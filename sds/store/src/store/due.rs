@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 
-use crate::action::{Action, Answer};
+use crate::action::Action;
 use crate::io::DiskError;
 use crate::layer::Layer;
 use crate::log::control::Control;

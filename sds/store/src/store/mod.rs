@@ -14,6 +14,7 @@ use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
 use mdm_api::mutants;
 use mdm_api::mutants::Mutant;
+use sds_api::answer::{Answer, StoreError};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
 use sds_api::client::Checksums;
@@ -21,8 +22,7 @@ use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request, Token};
 use sds_api::stripe::CodedLayer;
 
-use crate::action::{Accepted, Action, Answer};
-use crate::error::StoreError;
+use crate::action::{Accepted, Action};
 use crate::event::Event;
 use crate::io::{DiskDone, DiskError, DiskRequest};
 use crate::state::State;
@@ -37,12 +37,10 @@ use crate::tasks::checkpoint::Checkpoints;
 use crate::tasks::compaction::Compaction;
 use crate::tasks::discard::Discards;
 use crate::tasks::fast_read::{FastRead, check_fast_read, plan_fast_read};
-use crate::tasks::install::ColdPart;
-use crate::tasks::install::{Installs, admit_copy};
+use crate::tasks::install::{ColdPart, Installs, admit_copy};
 use crate::tasks::journal_search::JournalSearch;
 use crate::tasks::kept_sources::SourceChecks;
 use crate::tasks::listing::changed::ChangeLists;
-pub use crate::tasks::listing::sample::{COLD_MEMORY_BYTES, POSITION_MEMORY_BYTES, SampledLayer, record_memory_bytes};
 use crate::tasks::listing::{Queries, list_chunks};
 use crate::tasks::merge::MergeQueue;
 use crate::tasks::packing::Packs;
@@ -54,6 +52,8 @@ use crate::tasks::repair::Repairs;
 use crate::tasks::retry::Retries;
 use crate::tasks::scrub::Scrub;
 use crate::tasks::shedding::Shedding;
+
+pub use crate::tasks::listing::sample::{COLD_MEMORY_BYTES, POSITION_MEMORY_BYTES, SampledLayer, record_memory_bytes};
 
 pub use crate::options::Options;
 

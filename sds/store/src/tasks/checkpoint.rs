@@ -13,9 +13,10 @@
 //! A device grows by a checkpoint with the larger layout. That writes super block 3 at its new place first, so that no opening finds
 //! the place blank. The new units are used only after the checkpoint.
 
+use sds_api::answer::Answer;
 use sds_api::store::Token;
 
-use crate::action::{Action, Answer};
+use crate::action::Action;
 use crate::io::{DiskOp, IoClass};
 use crate::mutants::StoreMutant;
 use crate::state::State;

@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, StoreError};
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::aligned;
 use sds_api::store::{LayerContent, Token};
 use sds_api::stripe::Stripe;
 
-use crate::action::{Action, Answer};
+use crate::action::Action;
 use crate::census::Census;
-use crate::error::StoreError;
 use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::{Journal, split_buffers};

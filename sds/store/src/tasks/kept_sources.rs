@@ -4,9 +4,10 @@
 //! repairs the block if that succeeds.
 
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Piece, PieceContent};
 use sds_api::block::{BlockRange, LayerKey};
 
-use crate::action::{Action, Piece, PieceContent};
+use crate::action::Action;
 use crate::state::State;
 use crate::state::bad_blocks::bad_blocks;
 use crate::state::due::{Due, GoodBlock, OwnRead};

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::{Piece, PieceContent};
 use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 
-use crate::action::{Action, Piece, PieceContent};
+use crate::action::Action;
 use crate::census::Census;
 use crate::io::{DiskOp, IoClass};
 use crate::layer::{BlockChecksums, Layer};

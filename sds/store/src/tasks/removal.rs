@@ -13,12 +13,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, StoreError};
 use sds_api::block::{LayerKey, LayerSet};
 use sds_api::store::Token;
 
-use crate::action::{Accepted, Action, Answer};
+use crate::action::{Accepted, Action};
 use crate::census::Census;
-use crate::error::StoreError;
 use crate::journal::Purpose;
 use crate::journal::record::Record;
 use crate::layer::Layer;

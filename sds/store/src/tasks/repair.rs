@@ -9,15 +9,13 @@
 use std::collections::VecDeque;
 
 use mdm_api::epoch::Seq;
-use sds_api::block::BlockRange;
-use sds_api::block::LayerKey;
-use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS};
+use sds_api::answer::{Answer, StoreError};
+use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::checksum::crc32c;
 use sds_api::entry::EntryBody;
 use sds_api::store::Token;
 
-use crate::action::{Accepted, Action, Answer};
-use crate::error::StoreError;
+use crate::action::{Accepted, Action};
 use crate::journal::record::Record;
 use crate::journal::{Journal, Purpose};
 use crate::layer::{Effect, Repair};

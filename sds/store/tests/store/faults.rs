@@ -1,20 +1,22 @@
 //! Errors and rot: never a wrong byte, the right verdict, one block at most.
 
-use crate::support::model::{data, fill, layer, pg, write, zero};
-use crate::support::{Disk, Machine, Random, format, open, open_as, open_parameters, parameters};
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Term, Version};
 use mdm_api::ids::{DeviceId, SystemId};
+use sds_api::answer::{Answer, Piece, PieceContent, StoreError};
 use sds_api::block::BlockRange;
 use sds_api::checksum::{block_checksums, crc32c};
 use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request};
-use sds_store::action::{Action, Answer, Piece, PieceContent};
-use sds_store::error::{FormatError, OpenError, StoreError};
+use sds_store::action::Action;
+use sds_store::error::{FormatError, OpenError};
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
 use sds_store::recovered::{Suspicion, Verdict};
 use sds_store::store::Options;
+
+use crate::support::model::{data, fill, layer, pg, write, zero};
+use crate::support::{Disk, Machine, Random, format, open, open_as, open_parameters, parameters};
 
 const SIZE: u64 = 16 << 20;
 const JOURNAL: u64 = 256 << 10;

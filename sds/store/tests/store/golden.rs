@@ -8,22 +8,23 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::model::{self, data, layer, merge, pg, stripe, value_of, write, zero};
-use crate::support::{Disk, FORCED, Machine, open};
 use bytes::Bytes;
 use mdm_api::coding::Scheme;
 use mdm_api::epoch::{AttachGeneration, Epoch, RequestNumber, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{SdcId, VolumeId, VtreeId};
+use sds_api::answer::{Answer, PieceContent};
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody, WriteIdentity};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, shard_group};
-use sds_store::action::{Answer, PieceContent};
 use sds_store::io::DiskOp;
 use sds_store::recovered::{Recovered, Verdict};
 use sds_store::store::Options;
+
+use crate::support::model::{self, data, layer, merge, pg, stripe, value_of, write, zero};
+use crate::support::{Disk, FORCED, Machine, open};
 
 const SIZE: u64 = 8 << 20;
 const JOURNAL: u64 = 256 << 10;

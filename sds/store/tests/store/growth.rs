@@ -1,9 +1,9 @@
 //! A device grows with its disk, wherever the power fails.
 
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Answer, PieceContent};
 use sds_api::block::BlockRange;
 use sds_api::store::Request;
-use sds_store::action::{Answer, PieceContent};
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 

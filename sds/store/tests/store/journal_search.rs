@@ -1,16 +1,18 @@
 //! The journal gives a lost block back, and never an older version of it (I46).
 
-use crate::support::Machine;
-use crate::support::model::{data, layer, merge, pg, write};
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Answer, PieceContent};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::Request;
-use sds_store::action::{Action, Answer, PieceContent};
+use sds_store::action::Action;
 use sds_store::store::Options;
+
+use crate::support::Machine;
+use crate::support::model::{data, layer, merge, pg, write};
 
 const JOURNAL: u64 = 2 << 20;
 

@@ -1,12 +1,13 @@
 //! Recovery after a process was killed.
 
-use crate::support::model::{layer, pg, write};
-use crate::support::{Disk, Machine, open};
 use mdm_api::epoch::Seq;
+use sds_api::answer::Answer;
 use sds_api::store::Request;
-use sds_store::action::Answer;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
+
+use crate::support::model::{layer, pg, write};
+use crate::support::{Disk, Machine, open};
 
 #[test]
 fn what_an_opening_has_found_outlives_a_power_cut() {

@@ -1,9 +1,8 @@
 //! A device merges two layers by itself: what that costs, and what may go wrong meanwhile.
 
+use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::listing::Query;
 use sds_api::store::Request;
-use sds_store::action::{Answer, PieceContent};
-use sds_store::error::StoreError;
 use sds_store::limits::MERGES_DUE_MAX;
 use sds_store::store::Options;
 

@@ -1,12 +1,12 @@
 //! Layers are packed and read the same; damage, overwrites and copies of packs.
 
 use bytes::Bytes;
+use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{LayerContent, Request};
-use sds_store::action::{Action, Answer, PieceContent};
-use sds_store::error::StoreError;
+use sds_store::action::Action;
 use sds_store::io::DiskOp;
 use sds_store::store::Options;
 use sds_store::superblock::{Copy, SuperBlock};

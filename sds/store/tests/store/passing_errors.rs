@@ -1,16 +1,16 @@
 //! A device is opened again after errors that have passed.
 
-use crate::support::model::{layer, pg, write};
-use crate::support::{Machine, open, open_parameters};
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Answer, StoreError};
 use sds_api::block::BlockRange;
 use sds_api::store::Request;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 use sds_store::io::{DiskError, DiskOp};
 use sds_store::open::Opener;
 use sds_store::recovered::{Recovered, Verdict};
 use sds_store::store::Options;
+
+use crate::support::model::{layer, pg, write};
+use crate::support::{Machine, open, open_parameters};
 
 fn append(seq: u64) -> Request {
     Request::Append { entries: vec![write(pg(0), 1, seq, layer(1, 0, 0), seq as u16, &[seq])] }

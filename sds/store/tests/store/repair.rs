@@ -1,17 +1,18 @@
 //! A repaired block is good from the moment of the answer on, however busy the device is, and nothing older than what is there
 //! ever comes back by a repair (F15).
 
-use crate::support::model::{data, layer, pg, write};
-use crate::support::{Machine, open};
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Answer, Piece, PieceContent, StoreError};
 use sds_api::block::BlockRange;
 use sds_api::checksum::crc32c;
 use sds_api::store::Request;
-use sds_store::action::{Action, Answer, Piece, PieceContent};
-use sds_store::error::StoreError;
+use sds_store::action::Action;
 use sds_store::layout::Geometry;
 use sds_store::store::Options;
+
+use crate::support::model::{data, layer, pg, write};
+use crate::support::{Machine, open};
 
 const SIZE: u64 = 16 << 20;
 const JOURNAL: u64 = 1 << 20;

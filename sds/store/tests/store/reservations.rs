@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use mdm_api::epoch::{Seq, SnapSeq, Term, Version};
 use mdm_api::ids::VtreeId;
+use sds_api::answer::StoreError;
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::block_checksums;
 use sds_api::store::{LayerContent, Request};
-use sds_store::error::StoreError;
 
 use crate::support::model::{data, layer, pg, write, zero};
 use crate::support::{FORCED, Machine};

@@ -1,11 +1,10 @@
 //! A journal that was cut short gives its positions out again, while metadata pages still name the old ones.
 
 use mdm_api::epoch::{Seq, Term, Version};
+use sds_api::answer::{Answer, StoreError};
 use sds_api::block::LayerKey;
 use sds_api::checksum::block_checksums;
 use sds_api::store::{LayerContent, Request};
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 use sds_store::layout::Geometry;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;

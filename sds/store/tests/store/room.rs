@@ -1,20 +1,21 @@
 //! Units come free, and layers are applied once, whatever else is under way.
 
-use crate::support::model::{data, layer, pg, write, zero};
-use crate::support::{Machine, open};
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Term, Version};
 use mdm_api::ids::VtreeId;
+use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{LayerContent, Request, Token};
-use sds_store::action::{Action, Answer, PieceContent};
-use sds_store::error::StoreError;
+use sds_store::action::Action;
 use sds_store::io::DiskOp;
 use sds_store::limits::{COPIES_KEEP, SLICE_LAYERS};
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
+
+use crate::support::model::{data, layer, pg, write, zero};
+use crate::support::{Machine, open};
 
 /// Of each unit of a chunk the first block.
 fn one_in_each_unit() -> Vec<u16> {

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::model::{data, layer, pg, write};
-use crate::support::{Disk, Machine, open};
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
+use sds_api::answer::{Answer, Piece, PieceContent};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::checksum::crc32c;
 use sds_api::store::Request;
-use sds_store::action::{Action, Answer, Damage, Piece, PieceContent};
+use sds_store::action::{Action, Damage};
 use sds_store::layout::Geometry;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 use sds_store::superblock::{Copy, SuperBlock};
+
+use crate::support::model::{data, layer, pg, write};
+use crate::support::{Disk, Machine, open};
 
 const SIZE: u64 = 32 << 20;
 const JOURNAL: u64 = 2 << 20;

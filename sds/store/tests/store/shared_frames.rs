@@ -1,10 +1,10 @@
 //! Records that share a frame have one position in the journal. A replay still takes them in their order.
 
 use mdm_api::epoch::{Seq, Term, Version};
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::checksum::block_checksums;
 use sds_api::store::{LayerContent, Request};
-use sds_store::action::Answer;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 

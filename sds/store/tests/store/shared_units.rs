@@ -1,9 +1,9 @@
 //! Sparse layers take the space of their blocks, and are read as cheaply as others.
 
+use sds_api::answer::Answer;
 use sds_api::block::{AU_BLOCKS, BlockRange, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::Request;
-use sds_store::action::Answer;
 use sds_store::store::Options;
 
 use crate::support::Random;

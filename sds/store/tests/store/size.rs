@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::VtreeId;
+use sds_api::answer::Answer;
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{LAST_LAYER, Page, Query};
 use sds_api::store::Request;
-use sds_store::action::{Action, Answer};
+use sds_store::action::Action;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use random::Random;
+use sds_api::answer::Answer;
 use sds_api::block::{LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{Page, Query};
 use sds_api::store::Request;
-use sds_store::action::Answer;
 use sds_store::store::Options;
 
 use crate::support::FORCED;

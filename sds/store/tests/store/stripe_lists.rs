@@ -1,10 +1,10 @@
 //! The lists that erasure coding reads come in bounded pages, and leave nothing out (I45).
 
 use mdm_api::epoch::Seq;
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::listing::{Page, Query};
 use sds_api::store::Request;
-use sds_store::action::Answer;
 use sds_store::store::Options;
 
 use crate::support::model::{encode, layer, pg, stripe};

@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use allocations::{Counting, held_bytes};
+use sds_api::answer::StoreError;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::CodedLayer;
-use sds_store::error::StoreError;
 use sds_store::store::Options;
 
 use crate::support::model::{data, layer, pg, stripe, zero};

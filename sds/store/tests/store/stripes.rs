@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::Request;
 use sds_api::stripe::CodedLayer;
-use sds_store::action::{Answer, PieceContent};
-use sds_store::error::StoreError;
 use sds_store::store::Options;
 
 use crate::packs::versions;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq, Version};
+use sds_api::answer::{Answer, PieceContent};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::entry::EntryBody;
 use sds_api::store::Request;
-use sds_store::action::{Answer, PieceContent};
 use sds_store::recovered::{Recovered, RecoveredPg, Verdict};
 
 use super::Machine;
@@ -126,7 +126,7 @@ fn compare_differences(
 pub fn compare_read(
     expected: &BTreeMap<LayerKey, Content>,
     key: LayerKey,
-    pieces: Vec<sds_store::action::Piece>,
+    pieces: Vec<sds_api::answer::Piece>,
 ) -> Result<(), String> {
     let cells = shown(expected, key);
     let mut next = 0;

@@ -397,7 +397,7 @@ impl Machine {
     }
 
     /// Runs until the request is answered.
-    pub fn answer(&mut self, token: Token) -> Result<sds_store::action::Answer, sds_store::error::StoreError> {
+    pub fn answer(&mut self, token: Token) -> Result<sds_api::answer::Answer, sds_api::answer::StoreError> {
         for _ in 0..1_000_000 {
             let found = self.actions.iter().position(|o| matches!(o, Action::Done { token: t, .. } if *t == token));
             if let Some(index) = found {
@@ -409,7 +409,7 @@ impl Machine {
         panic!("never answered: {}", self.store.describe());
     }
 
-    pub fn call(&mut self, request: Request) -> Result<sds_store::action::Answer, sds_store::error::StoreError> {
+    pub fn call(&mut self, request: Request) -> Result<sds_api::answer::Answer, sds_api::answer::StoreError> {
         let token = self.request(request);
         self.answer(token)
     }

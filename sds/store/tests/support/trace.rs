@@ -2,8 +2,9 @@
 
 use std::cell::Cell;
 
+use sds_api::answer::Answer;
 use sds_api::checksum::crc32c_append;
-use sds_store::action::{Action, Answer};
+use sds_store::action::Action;
 use sds_store::io::{DiskOp, DiskRequest};
 
 thread_local!(static HASH: Cell<u32> = const { Cell::new(0) });

@@ -3,20 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::epoch::{Epoch, Seq, Term, Version};
+use mdm_api::ids::VtreeId;
+use sds_api::answer::{Answer, StoreError};
+use sds_api::block::{LayerKey, LayerSet};
+use sds_api::checksum::block_checksums;
+use sds_api::entry::{Entry, EntryBody};
+use sds_api::store::{LayerContent, Request, Token};
+use sds_store::action::Action;
+use sds_store::store::Options;
+
 use super::compare::{
     compare_contents, compare_log, compare_payloads, compare_read, recovered_pg, state_bytes, touched,
 };
 use super::model::{Cell, PgModel, data, layer, merge, pg, write, zero};
 use super::{Disk, FORCED, Machine, Random, open};
-use mdm_api::epoch::{Epoch, Seq, Term, Version};
-use mdm_api::ids::VtreeId;
-use sds_api::block::{LayerKey, LayerSet};
-use sds_api::checksum::block_checksums;
-use sds_api::entry::{Entry, EntryBody};
-use sds_api::store::{LayerContent, Request, Token};
-use sds_store::action::{Action, Answer};
-use sds_store::error::StoreError;
-use sds_store::store::Options;
 
 const PGS: u32 = 3;
 const SIZE: u64 = 16 << 20;

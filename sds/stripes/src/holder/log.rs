@@ -7,8 +7,6 @@ use mdm_api::epoch::{Seq, Term, Version};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::Request;
 use sds_api::stripe::shard_group;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use crate::cx::GroupCx;
 
@@ -46,13 +44,7 @@ impl ShardLog {
         ask
     }
 
-    pub(super) fn note_result(
-        &mut self,
-        cx: &mut GroupCx<'_, '_>,
-        ask: u64,
-        result: Option<&Result<Answer, StoreError>>,
-    ) {
-        let is_done = matches!(result, Some(Ok(_)));
+    pub(super) fn note_result(&mut self, cx: &mut GroupCx<'_, '_>, ask: u64, is_done: bool) {
         if let Some(through) = self.appends.remove(&ask).filter(|_| is_done) {
             self.commit(cx, through);
         } else if ask == self.state.0 {

@@ -11,25 +11,23 @@ mod order;
 use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::coding::PositionId;
-use mdm_api::epoch::Nanos;
-use mdm_api::epoch::{Epoch, Seq, Term};
+use mdm_api::epoch::{Epoch, Nanos, Seq, Term};
 use mdm_api::ids::PgId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, Piece, PieceContent, StoreResult};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
-
 use sds_api::peer::BlocksData;
 use sds_api::shards::{HolderRequest, ShardBody, ShardMessage};
 use sds_api::store::Request;
 use sds_api::stripe::{BatchId, position_of};
-use sds_store::action::{Answer, Piece, PieceContent};
-use sds_store::error::StoreError;
 
 use self::log::ShardLog;
 use self::order::Order;
 use crate::cx::{Cx, GroupCx, Shared};
 use crate::limits::{DAMAGED_AGAIN_MS, DAMAGED_MAX, HOLDER_QUEUE_MAX};
 use crate::member::Asker;
+use crate::requests::Owner;
 
 /// The pages that are known to be bad. They stay where they are until they are rebuilt: the error may pass.
 #[derive(Default)]
@@ -124,7 +122,7 @@ impl Holder {
         self.advance_orders(cx, None);
     }
 
-    fn advance_orders(&mut self, cx: &mut GroupCx<'_, '_>, mut result: Option<Result<Answer, StoreError>>) {
+    fn advance_orders(&mut self, cx: &mut GroupCx<'_, '_>, mut result: Option<StoreResult>) {
         let Some(queue) = self.orders.get_mut(&cx.pg) else { return };
         while let Some(order) = queue.front_mut() {
             let Some(answer) = order.advance(cx, &mut self.log, &mut self.bad, result.take()) else { return };
@@ -136,18 +134,15 @@ impl Holder {
         self.orders.remove(&cx.pg);
     }
 
-    pub(crate) fn offer_result(
-        &mut self,
-        cx: &mut GroupCx<'_, '_>,
-        ask: u64,
-        result: &mut Option<Result<Answer, StoreError>>,
-    ) {
-        self.log.note_result(cx, ask, result.as_ref());
+    /// The store has answered this request.
+    pub(crate) fn resume(&mut self, cx: &mut GroupCx<'_, '_>, ask: u64) {
+        let Some(result) = cx.take_result(ask) else { return };
+        self.log.note_result(cx, ask, result.is_ok());
         if self.orders.get(&cx.pg).and_then(VecDeque::front).is_some_and(|order| order.awaits(ask)) {
-            return self.advance_orders(cx, result.take());
+            return self.advance_orders(cx, Some(result));
         }
         let Some(((to, ask), layer, wanted)) = self.reads.remove(&ask) else { return };
-        let Some(Ok(Answer::Read(pieces))) = result.take() else { return cx.answer((to, ask), ShardBody::Refused) };
+        let Ok(Answer::Read(pieces)) = result else { return cx.answer((to, ask), ShardBody::Refused) };
         self.bad.note(cx.shared, layer, &pieces);
         let (mut pages, mut content) = (BlockMap::EMPTY, BlocksData { checksums: Vec::new(), data: Vec::new() });
         // An absent page is left out. It never reads as zeros.
@@ -187,7 +182,7 @@ impl Holder {
 
     /// `own`: the group of the shard layers.
     pub(crate) fn tick(&mut self, cx: &mut Cx<'_>, shared: &mut Shared, own: PgId) {
-        self.log.tick(&mut GroupCx { cx, shared, pg: own });
+        self.log.tick(&mut shared.group(cx, own, Owner::Holder));
         if cx.now.ms_since(self.bad_told_at) < DAMAGED_AGAIN_MS {
             return;
         }
@@ -198,7 +193,7 @@ impl Holder {
             group.into_iter().for_each(|numbers| numbers.push(BatchId::of_layer(*layer).number));
         }
         for (index, numbers) in damaged {
-            let cx = &mut GroupCx { cx, shared, pg: PgId { index, ..own } };
+            let cx = &mut shared.group(cx, PgId { index, ..own }, Owner::Holder);
             if let Some(primary) = cx.config().and_then(|config| config.primary) {
                 cx.answer((primary, 0), ShardBody::Damaged(numbers));
             }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use mdm_api::coding::PositionId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::{Answer, StoreResult};
 use sds_api::block::{BlockRange, ChunkId, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
@@ -12,8 +13,6 @@ use sds_api::peer::BlocksData;
 use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, SpaceLimit};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, shard_group, shard_tree};
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use super::BadPages;
 use super::log::ShardLog;
@@ -103,7 +102,7 @@ impl Order {
         cx: &mut GroupCx<'_, '_>,
         log: &mut ShardLog,
         bad: &mut BadPages,
-        result: Option<Result<Answer, StoreError>>,
+        result: Option<StoreResult>,
     ) -> Option<ShardBody> {
         if self.ask.is_some() && result.is_none() {
             return None;

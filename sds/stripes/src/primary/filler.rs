@@ -13,11 +13,8 @@ use mdm_api::model::DeviceState;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::BLOCK_BYTES;
 use sds_api::blockmap::BlockMap;
-use sds_api::shards::ShardMessage;
 use sds_api::stripe::{BatchId, NamedStripe};
 use sds_replica::Urgency;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use super::encoder::Encoder;
 use super::repair::{Gap, Repair, Repaired};
@@ -27,8 +24,7 @@ use super::{Backoff, Group};
 use crate::calls::Calls;
 use crate::code::Decoder;
 use crate::cx::GroupCx;
-use crate::limits::PASS_TIME_PART;
-use crate::limits::{AUDIT_MS, PROOF_MS, RETRY_LOST_MS_MAX, RETRY_MS_MAX};
+use crate::limits::{AUDIT_MS, PASS_TIME_PART, PROOF_MS, RETRY_LOST_MS_MAX, RETRY_MS_MAX};
 
 /// A pass over all batches.
 struct Pass {
@@ -95,21 +91,6 @@ impl Filler {
     pub(super) fn note_ended(&mut self, number: Option<u32>) {
         if self.first_lost.take_if(|lost| number.is_none_or(|number| number == *lost)).is_some() {
             self.next_pass = Backoff::default();
-        }
-    }
-
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        match self.work.as_mut().map(|(stage, _)| stage) {
-            Some(Stage::Listing(survey, _)) => survey.offer(from, message),
-            Some(Stage::Repairing(_, Some((repair, _)))) => repair.offer(from, message),
-            Some(Stage::Settling(calls)) => calls.offer(from, message),
-            Some(Stage::Repairing(_, None)) | None => {}
-        }
-    }
-
-    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        if let Some((Stage::Listing(survey, _), _)) = &mut self.work {
-            survey.offer_result(ask, result);
         }
     }
 

@@ -10,21 +10,15 @@ mod survey;
 mod sweeper;
 
 use mdm_api::config::{PgChangeKind, PgConfig};
-use mdm_api::epoch::Nanos;
-use mdm_api::epoch::Term;
-use mdm_api::ids::DeviceId;
+use mdm_api::epoch::{Nanos, Term};
 use mdm_api::mutants::{self, Mutant};
-use sds_api::shards::ShardMessage;
 use sds_replica::{Replica, Role};
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use self::ages::Ages;
 use self::encoder::Encoder;
 use self::filler::Filler;
 use self::sweeper::Sweeper;
-use crate::cx::{Action, Decoded, GroupCx};
-use crate::image::Encoded;
+use crate::cx::{Action, GroupCx};
 use crate::limits::{PROPOSE_AGAIN_MS, RETRY_MS};
 use crate::reader::Reader;
 
@@ -109,34 +103,6 @@ impl Coder {
         self.leading.iter_mut().for_each(|own| own.filler.want(number));
     }
 
-    pub(crate) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        if let Some(own) = &mut self.leading {
-            own.encoder.offer(from, message);
-            own.filler.offer(from, message);
-            own.sweeper.offer(from, message);
-        }
-    }
-
-    pub(crate) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        if let Some(own) = &mut self.leading {
-            own.encoder.offer_result(ask, result);
-            own.filler.offer_result(ask, result);
-            own.sweeper.offer_result(ask, result);
-        }
-    }
-
-    pub(crate) fn decoded(&mut self, ask: u64, result: Decoded) {
-        if let Some(own) = &mut self.leading {
-            own.encoder.decoded(ask, result);
-        }
-    }
-
-    pub(crate) fn encoded(&mut self, encoded: Encoded) {
-        if let Some(own) = &mut self.leading {
-            own.encoder.encoded(encoded);
-        }
-    }
-
     /// Goes on with everything, as far as it can.
     pub(crate) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, reader: &mut Reader) {
         let Some((config, replica)) = cx.config().zip(cx.server().replica(cx.pg)) else { return };
@@ -144,7 +110,9 @@ impl Coder {
         let is_early = mutants::is_on(Mutant::DeleteBeforeEpochStart) && matches!(replica.role(), Role::Activating(_));
         let serves = (replica.role() == Role::Primary || is_early)
             && replica.config().is_some_and(|own| own.epoch == config.epoch);
-        self.leading.take_if(|own| own.term != config.term);
+        if self.leading.take_if(|own| own.term != config.term).is_some() {
+            cx.close_all();
+        }
         if serves && self.leading.is_none() {
             let encoder = Encoder::new(config.term, replica.last());
             let (filler, sweeper) = Default::default();

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
@@ -68,11 +67,6 @@ impl Repair {
         self.batch
     }
 
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        self.gaps.iter_mut().for_each(|(_, gather)| gather.offer(from, message));
-        self.puts.offer(from, message);
-    }
-
     /// `None` while it goes on.
     pub(super) fn advance(
         &mut self,
@@ -106,6 +100,7 @@ impl Repair {
                     None => self.result.lost.push(gap.layer),
                 }
             }
+            gather.close(cx);
         }
         for (target, pages) in puts {
             let request = HolderRequest::Put {

@@ -6,12 +6,11 @@ use mdm_api::coding::PositionId;
 use mdm_api::epoch::Epoch;
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::Answer;
 use sds_api::listing::{Page, Query};
-use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage};
+use sds_api::shards::{HeldBatch, HolderRequest, ShardBody};
 use sds_api::store::Request;
 use sds_api::stripe::{BatchId, NamedStripe};
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use super::Group;
 use crate::calls::Calls;
@@ -80,25 +79,14 @@ impl Survey {
         Self { listing, to_ask, ask: Some(ask), calls: Calls::default() }
     }
 
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        self.calls.offer(from, message);
-    }
-
-    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        // The store refuses a list only if it has failed, and that ends the group here.
-        if self.ask == Some(ask)
-            && let Some(Ok(Answer::Page(Page::Stripes { stripes, next }))) = result.take()
-        {
-            (self.ask, self.listing.stripes, self.listing.next) = (None, stripes, next);
-        }
-    }
-
     /// `None` while it goes on.
     pub(super) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, group: &Group<'_>) -> Option<Listing> {
-        if self.ask.is_some() {
-            return None;
-        }
         let listing = &mut self.listing;
+        if let Some(ask) = self.ask {
+            // The store refuses a list only if it has failed, and that ends the group here.
+            let Ok(Answer::Page(Page::Stripes { stripes, next })) = cx.take_result(ask)? else { return None };
+            (self.ask, listing.stripes, listing.next) = (None, stripes, next);
+        }
         for (target, reads) in self.to_ask.drain(..) {
             let request = HolderRequest::List { from: listing.from, through: listing.through(), reads };
             self.calls.ask(cx, target, target.device, target.order(group, request));

@@ -11,21 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::coding::Scheme;
 use mdm_api::config::PgChangeKind;
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::blockmap::BlockMap;
-use sds_api::shards::{HolderRequest, ShardBody, ShardMessage};
+use sds_api::shards::{HolderRequest, ShardBody};
 use sds_api::stripe::BatchId;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use super::encoder::Encoder;
 use super::survey::{Listing, Survey, Target, ask_names};
 use super::{Backoff, Group};
 use crate::calls::{self, Calls};
 use crate::cx::GroupCx;
-use crate::limits::PASS_TIME_PART;
-use crate::limits::{AUDIT_MS, RETRY_MS, RETRY_MS_MAX};
+use crate::limits::{AUDIT_MS, PASS_TIME_PART, RETRY_MS, RETRY_MS_MAX};
 use crate::member::named_pages;
 
 type Candidates = BTreeMap<Target, BTreeMap<BatchId, BlockMap>>;
@@ -81,21 +77,6 @@ impl Sweeper {
         match number {
             Some(number) => _ = self.wanted.insert(number),
             None => (self.next_pass, self.wanted) = (Nanos(0), BTreeSet::new()),
-        }
-    }
-
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        match self.look.as_mut().map(|look| &mut look.stage) {
-            Some(Stage::Listing(survey, _)) => survey.offer(from, message),
-            Some(Stage::Confirming(_, calls)) => calls.offer(from, message),
-            Some(Stage::Deleting(calls)) => calls.offer(from, message),
-            None => {}
-        }
-    }
-
-    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        if let Some(Look { stage: Stage::Listing(survey, _), .. }) = &mut self.look {
-            survey.offer_result(ask, result);
         }
     }
 

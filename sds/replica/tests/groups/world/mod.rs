@@ -13,23 +13,23 @@ pub mod store;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
+use clients::Client;
+use manager::Manager;
 use mdm_api::command::StoreVerdict;
 use mdm_api::config::{PgChange, PgConfig};
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId, StoragePoolId};
 use mdm_api::timing::Timing;
+use random::Random;
+use sds_api::answer::{Answer, StoreError, StoreResult};
 use sds_api::client::{ClientAnswer, ClientError};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::{CreditGrant, PeerBody, PeerFrame, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_replica::{
     Action, Background, ClientRef, Context, Credits, Event, FastWrites, Identity, Leases, Replica, ResyncBudget,
-    RetainedBudget, Role, StoreDone, Urgency,
+    RetainedBudget, Role, Urgency,
 };
-
-use clients::Client;
-use manager::Manager;
-use random::Random;
 use store::Store;
 
 pub const MS: u64 = 1_000_000;
@@ -56,7 +56,7 @@ pub enum Happening {
     AskLeases { node: usize, incarnation: ProcessIncarnation },
     Tick { node: usize, incarnation: ProcessIncarnation, wanted: u64 },
     Flush { node: usize, incarnation: ProcessIncarnation },
-    StoreDone { node: usize, incarnation: ProcessIncarnation, token: Token, done: StoreDone },
+    StoreDone { node: usize, incarnation: ProcessIncarnation, token: Token, done: StoreResult },
     Register { node: usize, incarnation: ProcessIncarnation },
     Config { node: usize, incarnation: ProcessIncarnation, config: PgConfig, revision: u64 },
     Proposal(PgChange),
@@ -356,7 +356,7 @@ impl World {
                     let count = 1 + self.rng.below(4) as usize;
                     for token in self.nodes[node].store.write(count) {
                         let delay = self.rng.below(MS / 2);
-                        let done = StoreDone::Durable;
+                        let done = Ok(Answer::Done);
                         self.at(delay, Happening::StoreDone { node, incarnation, token, done });
                     }
                     self.plan_flush(node);
@@ -364,7 +364,7 @@ impl World {
             }
             Happening::StoreDone { node, incarnation, token, done } => {
                 if self.is(node, incarnation) {
-                    self.step(node, Event::Store { token, result: Ok(done) });
+                    self.step(node, Event::Store { token, result: done });
                 }
             }
             Happening::Config { node, incarnation, config, revision } => {
@@ -523,7 +523,10 @@ impl World {
             Action::Withdraw => {
                 self.nodes[node].store.withdraw();
                 for token in std::mem::take(&mut self.nodes[node].store.withdrawn) {
-                    self.at(MS / 10, Happening::StoreDone { node, incarnation, token, done: StoreDone::Withdrawn });
+                    self.at(
+                        MS / 10,
+                        Happening::StoreDone { node, incarnation, token, done: Err(StoreError::Withdrawn) },
+                    );
                 }
             }
             Action::Reply { client, result } => {

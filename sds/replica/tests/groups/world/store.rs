@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use mdm_api::command::StoreVerdict;
 use mdm_api::epoch::{Seq, Term, Version};
+use sds_api::answer::{Answer, BlockError, Piece, PieceContent, StoreError, StoreResult};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::digest::{Digest, LayerDigest};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{ListedFamily, ListedLayer, Page, Query};
-use sds_api::peer::BlocksData;
 use sds_api::store::{LayerContent, Request, Token};
-use sds_replica::{Recovered, StoreDone};
+use sds_replica::Recovered;
 
 #[derive(Clone, Default, Debug)]
 pub struct Layer {
@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// Takes a request; an answer that needs no disk comes at once, the others when [`Store::write`] makes them durable.
-    pub fn request(&mut self, token: Token, request: Request) -> Option<StoreDone> {
+    pub fn request(&mut self, token: Token, request: Request) -> Option<StoreResult> {
         let is_copy = matches!(request, Request::Install { .. });
         let is_record = is_copy
             || matches!(
@@ -215,23 +215,23 @@ impl Store {
                 } else if held.map_or(&[0; BLOCK_BYTES][..], |held| &held[..]) == &data[..] {
                     self.bad.remove(&(layer, block));
                 }
-                return Some(StoreDone::Durable);
+                return Some(Ok(Answer::Done));
             }
-            Request::Read { layer, blocks } => return Some(self.read(layer, blocks)),
+            Request::Read { layer, blocks } => return Some(Ok(self.read(layer, blocks))),
             Request::Status { layer, blocks, .. } => {
                 let held = self.live.layers.get(&layer);
                 let is_held = |block: &u16| held.is_some_and(|layer| layer.blocks.contains_key(block));
-                return Some(StoreDone::Status(blocks.iter().filter(is_held).collect()));
+                return Some(Ok(Answer::Status(blocks.iter().filter(is_held).collect())));
             }
             Request::Changed { .. } => panic!("only a replicator asks for changes"),
             Request::Maps { layer } => {
                 let blocks = self.live.layers.get(&layer).into_iter().flat_map(|layer| layer.blocks.keys());
-                return Some(StoreDone::Maps {
+                return Some(Ok(Answer::Maps {
                     present: blocks.copied().collect(),
                     zeroed: BlockMap::EMPTY,
                     has_packs: false,
                     is_coded: false,
-                });
+                }));
             }
             Request::Digest { layer } => {
                 let held = self.live.layers.get(&layer);
@@ -240,14 +240,13 @@ impl Store {
                     blocks.flat_map(|(at, block)| [u32::from(*at), crc32c(block)]).flat_map(u32::to_le_bytes).collect();
                 let digest = if sums.is_empty() { 0 } else { u128::from(crc32c(&sums)) + 1 };
                 let version = held.map_or_else(Version::default, |layer| layer.version);
-                return Some(StoreDone::Digest(LayerDigest { layer, version, digest: Digest(digest.to_le_bytes()) }));
+                return Some(Ok(Answer::Digest(LayerDigest { layer, version, digest: Digest(digest.to_le_bytes()) })));
             }
-            Request::List { query, .. } => return Some(StoreDone::Page(self.list(query))),
+            Request::List { query, .. } => return Some(Ok(Answer::Page(self.list(query)))),
             Request::Capture { layer } => return Some(self.capture(layer, false)),
             Request::Checksums { layer } => {
-                let StoreDone::Layer(content) = self.capture(layer, true) else { panic!("a salvage never fails") };
-                let content = content.unwrap_or_default();
-                return Some(StoreDone::Checksums(content.present.iter().zip(content.checksums).collect()));
+                let Ok(Answer::Captured(content)) = self.capture(layer, true) else { panic!("a salvage never fails") };
+                return Some(Ok(Answer::Checksums(content.present.iter().zip(content.checksums).collect())));
             }
             Request::Salvage { layer } => return Some(self.capture(layer, true)),
             Request::ListChunks { .. }
@@ -286,31 +285,33 @@ impl Store {
         (self.committed, self.live.applied) = (through, through);
     }
 
-    fn bad_in(&self, key: LayerKey, blocks: impl Iterator<Item = u16>) -> Vec<u16> {
+    fn bad_in(&self, key: LayerKey, blocks: impl Iterator<Item = u16>) -> BlockMap {
         blocks.filter(|block| self.bad.contains(&(key, *block)) || self.lost.contains(&(key, *block))).collect()
     }
 
-    fn read(&self, key: LayerKey, blocks: BlockRange) -> StoreDone {
+    fn read(&self, key: LayerKey, blocks: BlockRange) -> Answer {
         let bad = self.bad_in(key, blocks.iter());
-        if !bad.is_empty() {
-            return StoreDone::BadBlocks(key, bad);
-        }
         let layer = self.live.layers.get(&key);
-        let content = |block| {
-            let held = layer.and_then(|layer| layer.blocks.get(&block));
-            held.cloned().unwrap_or_else(|| Bytes::from(vec![0; BLOCK_BYTES]))
+        let piece = |block| {
+            let content = match layer.and_then(|layer| layer.blocks.get(&block)) {
+                _ if bad.contains(block) => {
+                    PieceContent::Bad { error: BlockError::Checksum, layer: key, checksums: vec![0] }
+                }
+                Some(bytes) => PieceContent::Data { bytes: bytes.clone(), checksums: vec![crc32c(bytes)] },
+                None => PieceContent::Zeros,
+            };
+            Piece { blocks: BlockRange::new(block, 1).unwrap(), content }
         };
-        let data: Vec<Bytes> = blocks.iter().map(content).collect();
-        StoreDone::Blocks(BlocksData { checksums: data.iter().map(|block| crc32c(block)).collect(), data })
+        Answer::Read(blocks.iter().map(piece).collect())
     }
 
-    fn capture(&self, key: LayerKey, salvages: bool) -> StoreDone {
+    fn capture(&self, key: LayerKey, salvages: bool) -> StoreResult {
         let bad = self.bad_in(key, 0..256);
         if !bad.is_empty() && !salvages {
-            return StoreDone::BadBlocks(key, bad);
+            return Err(StoreError::BadBlocks { layer: key, blocks: bad });
         }
-        StoreDone::Layer(self.live.layers.get(&key).map(|layer| {
-            let content = |(block, held): (&u16, &Bytes)| match bad.contains(block) {
+        Ok(Answer::Captured(self.live.layers.get(&key).map_or_default(|layer| {
+            let content = |(block, held): (&u16, &Bytes)| match bad.contains(*block) {
                 true => Bytes::from_static(&sds_api::lost::MARK),
                 false => held.clone(),
             };
@@ -324,7 +325,7 @@ impl Store {
                 data: layer.blocks.iter().map(content).collect(),
                 is_packed: false,
             }
-        }))
+        })))
     }
 
     fn list(&self, query: Query) -> Page {

@@ -4,6 +4,7 @@ mod direct;
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use sds_api::answer::StoreError;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::buf::{aligned, is_aligned};
 use sds_api::entry::{Entry, EntryBody};
@@ -11,7 +12,6 @@ use sds_api::store::Token;
 
 use crate::action::{Accepted, Action};
 use crate::entries::{effect, merge_id};
-use crate::error::StoreError;
 use crate::io::{DiskOp, IoClass};
 use crate::journal::Purpose;
 use crate::layer::{Effect, Pending, bits, units_of};

@@ -14,11 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, Version};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::Piece;
 use sds_api::block::{BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 
 use self::trail::{Sought, Trail};
-use crate::action::{Action, Piece};
+use crate::action::Action;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::layout::PAGE;
 use crate::state::State;

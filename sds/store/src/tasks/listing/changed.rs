@@ -5,11 +5,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::PgId;
+use sds_api::answer::Answer;
 use sds_api::block::{BlockRange, ChunkId, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::store::Token;
 
-use crate::action::{Action, Answer};
+use crate::action::Action;
 use crate::state::State;
 use crate::table::group_index::families_in;
 

@@ -11,12 +11,13 @@ use mdm_api::epoch::Version;
 use mdm_api::ids::PgId;
 use mdm_api::mutants;
 use mdm_api::mutants::Mutant;
+use sds_api::answer::Answer;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::listing::{FamilyKey, ListedFamily, ListedLayer, Page, Query};
 use sds_api::store::Token;
 
-use crate::action::{Action, Answer};
+use crate::action::Action;
 use crate::layer::Layer;
 use crate::limits::MERGES_DUE_MAX;
 use crate::state::State;

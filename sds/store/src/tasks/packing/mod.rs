@@ -4,12 +4,12 @@ mod copies;
 mod packer;
 
 use mdm_api::ids::PgId;
+use sds_api::answer::StoreError;
 use sds_api::block::{AU_BYTES, CHUNK_AUS, LayerKey};
 use sds_api::store::LayerContent;
 use sds_api::stripe::position_of;
 
 use crate::action::{Action, Damage};
-use crate::error::StoreError;
 use crate::layer::Layer;
 use crate::pack::codec::{Image, PackDone};
 use crate::pack::estimate::{Sample, Sampler, Trial, is_worthwhile};

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use mdm_api::epoch::Version;
+use sds_api::answer::{Answer, Piece, PieceContent};
 use sds_api::blockmap::BlockMap;
 use sds_api::store::LayerContent;
 use sds_api::stripe::{CodedLayer, Stripe};
-
-use crate::action::{Answer, Piece, PieceContent};
 
 /// A bad block gets the mark of a lost one. So do those of a second stripe, which only a copy that differs from its primary can have.
 pub(super) fn captured(version: Version, zeroed: BlockMap, is_packed: bool, pieces: Vec<Piece>) -> Answer {

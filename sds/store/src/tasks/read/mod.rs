@@ -11,10 +11,10 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::capture::captured;
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
+use sds_api::answer::{Answer, Piece, PieceContent, StoreError};
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
@@ -23,8 +23,8 @@ use sds_api::entry::EntryBody;
 use sds_api::store::Token;
 use smallvec::SmallVec;
 
-use crate::action::{Accepted, Action, Answer, Piece, PieceContent};
-use crate::error::StoreError;
+use self::capture::captured;
+use crate::action::{Accepted, Action};
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::layer::Layer;
 use crate::pack::cache::SegmentCache;

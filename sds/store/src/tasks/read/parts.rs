@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mdm_api::mutants;
 use mdm_api::mutants::Mutant;
+use sds_api::answer::{BlockError, Piece, PieceContent};
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
@@ -10,8 +11,6 @@ use sds_api::checksum::crc32c;
 use sds_api::stripe::Stripe;
 use smallvec::SmallVec;
 
-use crate::action::{Piece, PieceContent};
-use crate::error::BlockError;
 use crate::io::DiskError;
 use crate::layer::Repair;
 use crate::state::State;

@@ -10,8 +10,8 @@
 use mdm_api::capacity::Compress;
 use mdm_api::coding::Row;
 use mdm_api::epoch::Version;
-use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
+use sds_api::answer::Answer;
 use sds_api::block::{CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::Digest;
@@ -19,15 +19,14 @@ use sds_api::shards::{HolderRequest, ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, Stripe};
 use sds_replica::Recoding;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use crate::calls::{Calls, is_done};
-use crate::cx::{Action, Decoded, GroupCx};
-use crate::image::{EncodeTask, Encoded};
+use crate::cx::{Action, GroupCx};
+use crate::image::EncodeTask;
 use crate::primary::Group;
 use crate::primary::ages::Ages;
 use crate::reader::{self, Client, Reader};
+use crate::requests::Reply;
 
 pub(super) enum Goal {
     Encode(Row),
@@ -46,9 +45,8 @@ pub(super) enum End {
 }
 
 enum Load {
-    Capturing(u64),
-    Captured(Result<Answer, StoreError>),
-    Decoding(u64),
+    /// The store captures it, or the reader reads its shards.
+    Asked(u64),
     Loaded(LayerContent),
     Failed,
 }
@@ -66,7 +64,7 @@ enum Stage {
     AskingRoom(Vec<LayerKey>),
     Comparing(Vec<LayerKey>),
     Loading,
-    Encoding(u64, Option<Encoded>),
+    Encoding(u64),
     Storing(Vec<Stripe>),
 }
 
@@ -114,36 +112,8 @@ impl Batch {
     }
 
     fn capture(&mut self, cx: &mut GroupCx<'_, '_>, key: LayerKey, version: Option<Version>) {
-        let load = Load::Capturing(cx.ask_store(Request::Salvage { layer: key }));
+        let load = Load::Asked(cx.ask_store(Request::Salvage { layer: key }));
         self.layers.push(Layer { key, version, cold: BlockMap::EMPTY, load });
-    }
-
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        self.calls.offer(from, message);
-    }
-
-    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        if let Some(layer) =
-            self.layers.iter_mut().find(|layer| matches!(layer.load, Load::Capturing(own) if own == ask))
-        {
-            layer.load = result.take().map_or(Load::Failed, Load::Captured);
-        }
-    }
-
-    pub(super) fn decoded(&mut self, ask: u64, result: Decoded) {
-        if let Some(layer) =
-            self.layers.iter_mut().find(|layer| matches!(layer.load, Load::Decoding(own) if own == ask))
-        {
-            layer.load = if let Decoded::Layer(_, content) = result { Load::Loaded(content) } else { Load::Failed };
-        }
-    }
-
-    pub(super) fn encoded(&mut self, encoded: Encoded) {
-        if let Stage::Encoding(id, result) = &mut self.stage
-            && *id == encoded.id
-        {
-            *result = Some(encoded);
-        }
     }
 
     /// `None` while it goes on.
@@ -188,12 +158,12 @@ impl Batch {
             }
             Stage::Loading => {
                 self.layers.iter_mut().for_each(|layer| layer.advance(cx, reader));
-                let is_loading =
-                    self.layers.iter().any(|layer| matches!(layer.load, Load::Capturing(_) | Load::Decoding(_)));
+                let is_loading = self.layers.iter().any(|layer| matches!(layer.load, Load::Asked(_)));
                 if is_loading { None } else { self.use_layers(cx) }
             }
-            Stage::Encoding(_, result) => {
-                let Some((stripes, shards)) = result.take()?.into_parts() else {
+            Stage::Encoding(task) => {
+                let Reply::Encoded(encoded) = cx.take(*task)? else { return None };
+                let Some((stripes, shards)) = encoded.into_parts() else {
                     cx.act(Action::CodecFault);
                     return Some(End::Refused);
                 };
@@ -264,8 +234,8 @@ impl Batch {
         let (Goal::Encode(row), false) = (&self.goal, contents.is_empty()) else {
             return Some(if mirrored > 0 { End::Handed(mirrored) } else { End::Skipped });
         };
-        let task = EncodeTask { id: cx.number(), batch: self.id, scheme: row.scheme, layers: contents };
-        self.stage = Stage::Encoding(task.id, None);
+        let task = EncodeTask { id: cx.open(None), batch: self.id, scheme: row.scheme, layers: contents };
+        self.stage = Stage::Encoding(task.id);
         cx.act(Action::Encode { pg: cx.pg, task: Box::new(task) });
         None
     }
@@ -290,16 +260,17 @@ fn mirror(cx: &mut GroupCx<'_, '_>, layer: LayerKey, blocks: BlockMap, content: 
 
 impl Layer {
     fn advance(&mut self, cx: &mut GroupCx<'_, '_>, reader: &mut Reader) {
-        self.load = match std::mem::replace(&mut self.load, Load::Failed) {
-            Load::Captured(Ok(Answer::Captured(content))) => Load::Loaded(content),
-            Load::Captured(Ok(Answer::Coded(content))) => {
-                let ask = cx.number();
+        let Load::Asked(ask) = self.load else { return };
+        self.load = match cx.take_result(ask) {
+            None => return,
+            Some(Ok(Answer::Captured(content))) => Load::Loaded(content),
+            Some(Ok(Answer::Coded(content))) => {
+                let ask = cx.open(None);
                 self.cold = content.stripe.cold;
                 reader.add(cx.pg, Client::Encoder(ask), reader::Goal::Layer(self.key, content));
-                Load::Decoding(ask)
+                Load::Asked(ask)
             }
-            Load::Captured(_) => Load::Failed,
-            other => other,
+            Some(_) => Load::Failed,
         };
     }
 }

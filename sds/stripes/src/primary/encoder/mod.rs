@@ -6,23 +6,19 @@ use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::coding::{Row, Scheme};
 use mdm_api::epoch::{Revision, Seq, Term};
-use mdm_api::ids::DeviceId;
+use sds_api::answer::Answer;
 use sds_api::block::LayerKey;
 use sds_api::listing::{Page, Query};
-use sds_api::shards::ShardMessage;
 use sds_api::store::Request;
 use sds_api::stripe::{BatchId, LayerSpace};
 use sds_replica::Urgency;
-use sds_store::action::Answer;
-use sds_store::error::StoreError;
 
 use self::batch::{Batch, End, Goal};
 use super::ages::{Ages, MARKS};
 use super::choice::{Choice, Situation, batch_layers, choose};
 use super::sweeper::Sweeper;
 use super::{Backoff, Group};
-use crate::cx::{Decoded, GroupCx};
-use crate::image::Encoded;
+use crate::cx::GroupCx;
 use crate::limits::{BATCH_LAYERS, RETRY_MS, RETRY_MS_MAX, SWEEP_MS_MAX};
 use crate::reader::Reader;
 
@@ -34,8 +30,8 @@ const SALVAGES_MAX: usize = 64;
 struct Search {
     /// Where the next page begins.
     next: Option<LayerKey>,
-    /// The request for a page, and then the page.
-    listing: Option<(u64, Option<Result<Answer, StoreError>>)>,
+    /// The request for a page.
+    listing: Option<u64>,
     to_encode: VecDeque<(LayerKey, u16)>,
     to_mirror: VecDeque<LayerKey>,
     /// The layers that were due, and those among them that were handed to the replica.
@@ -113,29 +109,6 @@ impl Encoder {
         }
     }
 
-    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
-        self.batch.iter_mut().for_each(|batch| batch.offer(from, message));
-    }
-
-    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
-        match self.search.as_mut().and_then(|search| search.listing.as_mut()) {
-            Some((asked, page)) if *asked == ask => *page = result.take(),
-            _ => self.batch.iter_mut().for_each(|batch| batch.offer_result(ask, result)),
-        }
-    }
-
-    pub(super) fn decoded(&mut self, ask: u64, result: Decoded) {
-        if let Some(batch) = &mut self.batch {
-            batch.decoded(ask, result);
-        }
-    }
-
-    pub(super) fn encoded(&mut self, encoded: Encoded) {
-        if let Some(batch) = &mut self.batch {
-            batch.encoded(encoded);
-        }
-    }
-
     pub(super) fn advance(
         &mut self,
         cx: &mut GroupCx<'_, '_>,
@@ -198,7 +171,8 @@ impl Encoder {
         let changes = cx.server().exclusion_changes();
         if std::mem::replace(&mut self.exclusion_changes, changes) != changes {
             // A search in progress has judged its first layers by the former settings.
-            (self.search, self.next_search, self.seen) = Default::default();
+            self.search.take().and_then(|search| search.listing).into_iter().for_each(|ask| _ = cx.close(ask));
+            (self.next_search, self.seen) = Default::default();
         }
         if self.search.is_none() && self.next_search.is_over(cx.now()) && self.seen != Some(state) {
             self.search = Some(Search { next: Some(LayerKey::default()), ..Search::default() });
@@ -206,7 +180,8 @@ impl Encoder {
         }
         let may_encode = self.open_row(cx, group).is_some();
         let Some(search) = &mut self.search else { return };
-        if let Some((_, Some(page))) = search.listing.take_if(|(_, page)| page.is_some()) {
+        if let Some(page) = search.listing.and_then(|ask| cx.take_result(ask)) {
+            search.listing = None;
             let Ok(Answer::Page(Page::Space { layers, next })) = page else { return };
             // The filler has those with lost stripes salvaged, and less and less often.
             let lost = BTreeSet::from_iter(group.replica.layers_of_lost_blocks().filter(|_| group.has_lost_stripes));
@@ -227,7 +202,7 @@ impl Encoder {
             return;
         }
         if let Some(from) = search.next.take() {
-            search.listing = Some((cx.ask_store(Request::List { pg: cx.pg, query: Query::Space { from } }), None));
+            search.listing = Some(cx.ask_store(Request::List { pg: cx.pg, query: Query::Space { from } }));
         } else if search.to_encode.is_empty() {
             let Search { due, moved, has_waiting, .. } = *search;
             (self.search, self.layers_due) = (None, due.saturating_sub(moved));
