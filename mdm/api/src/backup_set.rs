@@ -3,7 +3,7 @@
 //! Always true: retention removes a set as a whole, and never the newest complete set of a volume (I64). Data clients and the
 //! simulator share this decision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +52,15 @@ impl Retained {
     pub fn is_in(&self, set: &BackupSet) -> bool {
         self.set.as_ref().is_some_and(|own| own.id == set.id)
     }
+}
+
+/// The other volumes that have a say about the backups `own` of a volume, after one was made in `set`.
+///
+/// A volume that has left a policy's set has none, or its last sets would stay for ever.
+pub fn partners(volume: &str, set: Option<BackupSet>, own: &[Retained], is_of_policy: bool) -> Vec<String> {
+    let earlier = own.iter().filter_map(|old| old.set.clone()).filter(|_| !is_of_policy);
+    let mut seen = BTreeSet::from([volume.to_owned()]);
+    earlier.chain(set).flat_map(|set| set.volumes).filter(|other| seen.insert(other.clone())).collect()
 }
 
 /// The positions of those backups of a volume that may be removed, each with the rest of its set.
@@ -104,6 +113,14 @@ mod tests {
     #[test]
     fn a_volume_that_has_left_keeps_no_set() {
         assert_eq!(removed_sets(&[2, 1], None), [1]);
+    }
+
+    #[test]
+    fn the_volumes_of_earlier_sets_have_a_say_unless_a_policy_has_made_them() {
+        let own = keeping_one(&[1]);
+        assert_eq!(partners("db", None, &own, false), ["wal"]);
+        assert_eq!(partners("db", None, &own, true), [""; 0]);
+        assert_eq!(partners("db", own[0].set.clone(), &own, true), ["wal"]);
     }
 
     #[test]

@@ -1,10 +1,14 @@
 //! The order to restore a backup with its set, and the choice of the backups that it needs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::ListedBackup;
 use crate::command::ObjectRef;
 use crate::error::{CommandError, ErrorCode};
+use crate::ids::SystemId;
+use crate::model::Volume;
 
 /// Restores one backup as a new volume, or puts the volumes of its set back under their names: all of them, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +61,35 @@ impl RestoreOrder {
         };
         self.volumes = chosen.into_iter().map(volume).collect();
         self.backup.clone_from(&named.id);
+        Ok(())
+    }
+
+    /// A volume that was renamed since its backup is replaced under its present name. If another one has its old name, the user must choose.
+    pub fn follow_renames<'a>(
+        &mut self,
+        system: SystemId,
+        volumes: impl Iterator<Item = &'a Volume> + Clone,
+    ) -> Result<(), CommandError> {
+        let names = BTreeSet::from_iter(volumes.clone().filter(|own| !own.is_removed()).map(|own| &own.name));
+        let present = volumes.filter(|own| own.needs_protection());
+        let by_identity = BTreeMap::from_iter(present.map(|own| (own.identity(system).to_string(), &own.name)));
+        for volume in &mut self.volumes {
+            let renamed = volume.identity.as_ref().and_then(|identity| by_identity.get(identity));
+            let Some(new_name) = renamed.filter(|name| ***name != volume.name) else { continue };
+            if !names.contains(&volume.name) {
+                volume.name.clone_from(new_name);
+            } else if self.only.is_empty() {
+                let name = &volume.name;
+                let message = format!(
+                    "Backup {} is of the volume that is now called {new_name}, and {name} is another one",
+                    volume.backup
+                );
+                let remedy = format!(
+                    "to replace {new_name}, rename {name} first; to replace {name}, name the volumes with --only"
+                );
+                return Err(CommandError::new(ErrorCode::VolumeNameInUse, message, remedy));
+            }
+        }
         Ok(())
     }
 

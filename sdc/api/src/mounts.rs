@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use crate::share::parse_mount_name;
 
@@ -141,6 +141,12 @@ pub fn sync_command(device: &Path) -> io::Result<Option<Command>> {
     let (paths, mut command) = (file_systems(device)?, Command::new("sync"));
     command.arg("-f").args(&paths).stdin(Stdio::null()).stdout(Stdio::null());
     Ok((!paths.is_empty()).then_some(command))
+}
+
+/// Turns the end of that command into an error with its message, if it has failed.
+pub fn check_sync(ended: io::Result<Output>) -> io::Result<()> {
+    let ended = ended.map_err(|error| io::Error::other(format!("cannot run `sync`: {error}")))?;
+    if ended.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim())) }
 }
 
 /// The numbers of a device, of its partitions, and of all devices that are made of them. `device` is its folder in sysfs.

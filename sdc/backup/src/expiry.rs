@@ -1,8 +1,8 @@
 //! Finds the backups that have expired after a new one. [`mdm_api::backup_set`] decides which of them their sets keep.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use mdm_api::backup_set::{Retained, removable};
+use mdm_api::backup_set::{Retained, partners, removable};
 use mdm_api::calendar::Calendar;
 use mdm_api::policy::POLICY_BACKUP_LABEL;
 use mdm_api::protection::LOSSES_LABEL;
@@ -27,7 +27,7 @@ pub(crate) async fn expired_sets(
     let own = Series::read(target, &made.volume, made, keep, calendar).await?;
     let (mut others, mut retained) = (Vec::new(), BTreeMap::new());
     // The jobs of a set run in its order. So for all but the last, one more volume shows that nothing can go yet.
-    for volume in partners(made, &own).into_iter().rev() {
+    for volume in partners(&made.volume, made.set(), &own.retained, policy_of(made).is_some()).into_iter().rev() {
         if removable(&own.retained, &retained).is_empty() {
             return Ok(Vec::new());
         }
@@ -41,13 +41,6 @@ pub(crate) async fn expired_sets(
         rest.chain([&own.backups[at]]).cloned().collect()
     };
     Ok(removable(&own.retained, &retained).into_iter().rev().map(with_set).collect())
-}
-
-/// The other volumes that have a say. A volume that has left a policy's set has none, or its last sets would stay for ever.
-fn partners(made: &Backup, own: &Series) -> Vec<String> {
-    let earlier = own.retained.iter().filter_map(|old| old.set.clone()).filter(|_| policy_of(made).is_none());
-    let mut seen = BTreeSet::from([made.volume.clone()]);
-    earlier.chain(made.set()).flat_map(|set| set.volumes).filter(|volume| seen.insert(volume.clone())).collect()
 }
 
 fn policy_of(backup: &Backup) -> Option<&str> {

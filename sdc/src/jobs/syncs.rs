@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use mdm_api::ids::VolumeId;
 use mdm_api::task::SyncRequest;
-use sdc_api::mounts::sync_command;
+use sdc_api::mounts::{check_sync, sync_command};
 use tokio::process::Command;
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -56,7 +56,5 @@ async fn sync(device: Option<PathBuf>) -> anyhow::Result<()> {
     let Some(device) = device else { return Ok(()) };
     let command = spawn_blocking(move || sync_command(&device)).await?.context("cannot read the mount tables")?;
     let Some(command) = command else { return Ok(()) };
-    let done = Command::from(command).output().await.context("cannot run `sync`")?;
-    ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
-    Ok(())
+    Ok(check_sync(Command::from(command).output().await)?)
 }

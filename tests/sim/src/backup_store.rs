@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mdm_api::backup_set::{BackupSet, Retained, removable};
+use mdm_api::backup_set::{BackupSet, Retained, partners, removable};
 use mdm_api::ids::VolumeId;
 use mdm_api::policy::POLICY_BACKUP_LABEL;
 use mdm_api::task::BackupTask;
@@ -77,7 +77,7 @@ impl BackupStore {
             let retained = |(at, entry): (usize, &Entry)| Retained { set: entry.set.clone(), has_expired: at >= keep };
             Vec::from_iter(entries(volume).into_iter().enumerate().map(retained))
         };
-        let partners = set.into_iter().flat_map(|set| set.volumes).filter(|other| other != volume);
+        let partners = partners(volume, set, &series(volume), true).into_iter();
         let others = BTreeMap::from_iter(partners.map(|other| (other.clone(), series(&other))));
         let gone = Vec::from_iter(removable(&series(volume), &others).into_iter().map(|at| entries(volume)[at]));
         let goes_too = |entry: &&Entry| {

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use mdm_api::command::{ObjectRef, SystemView};
 use mdm_api::ids::VolumeId;
 use mdm_api::model::AccessMode;
 use sdc_api::LocalStatus;
 use sdc_api::client::status_here;
-use sdc_api::mounts::sync_command;
+use sdc_api::mounts::{check_sync, sync_command};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
@@ -83,8 +83,5 @@ async fn sync(device: &Path) -> anyhow::Result<()> {
         sync_command(device).with_context(|| format!("cannot see what is mounted from {}", device.display()))?;
     let Some(command) = command else { return Ok(()) };
     let done = tokio::time::timeout(TIMEOUT, Command::from(command).output()).await;
-    let done = done.with_context(|| format!("its file systems were not synced within {TIMEOUT:?}"))?;
-    let done = done.context("cannot run `sync`")?;
-    ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
-    Ok(())
+    Ok(check_sync(done.with_context(|| format!("its file systems were not synced within {TIMEOUT:?}"))?)?)
 }

@@ -1,10 +1,9 @@
 //! What an action will do to which volumes, said before it is done.
 
 use maud::{Html, html};
-use mdm_api::catalogue::ListedBackup;
 use mdm_api::command::SystemView;
 use mdm_api::model::{Mapping, SdcKind, Volume};
-use mdm_api::restore::members_of;
+use mdm_api::restore::{RestoreOrder, members_of};
 use mdm_api::verbs::Verb;
 use mdm_view::rows::{date, size};
 
@@ -60,25 +59,27 @@ fn of_volume(view: &SystemView, verb: &Verb, given: &Typed, volume: &Volume) -> 
 /// What a replacement would do to each volume of the backup's set.
 fn of_restore(seen: &Seen<'_>, store: Option<&str>, targets: &[&str]) -> Html {
     let stores = seen.answers.catalogues.iter().filter(|own| store.is_none_or(|store| own.store == store));
-    let sets = stores.filter_map(|own| {
-        let named = own.backups.iter().find(|backup| targets.contains(&backup.id.as_str()))?;
-        Some(members_of(named, &own.backups))
+    let mut catalogues = stores.filter_map(|own| {
+        Some((own.backups.iter().find(|backup| targets.contains(&backup.id.as_str()))?, &own.backups))
     });
-    let present = |backup: &ListedBackup| {
-        let volumes = || seen.view.volumes.iter().filter(|volume| volume.needs_protection());
-        let is_renamed = |volume: &&Volume| Some(volume.identity(seen.view.system.id).to_string()) == backup.identity;
-        volumes().find(|volume| volume.name == backup.volume()).or_else(|| volumes().find(is_renamed))
-    };
+    let Some((named, all)) = catalogues.next() else { return html! {} };
+    let (mut order, view) = (RestoreOrder::default(), seen.view);
+    if let Err(refusal) =
+        order.choose(named, all).and_then(|()| order.follow_renames(view.system.id, view.volumes.iter()))
+    {
+        return html! { li { "The whole set cannot be replaced. " (refusal.message) "." } };
+    }
+    let present = |name: &str| view.volumes.iter().find(|volume| volume.needs_protection() && volume.name == name);
     html! {
-        @for backup in sets.take(1).flatten() {
+        @for (restored, backup) in order.volumes.iter().zip(members_of(named, all)) {
             li {
                 "With Replace, "
-                @match present(backup) {
+                @match present(&restored.name) {
                     Some(volume) => {
-                        (links::volume(seen.view, volume.id)) " gets back its content of " (date(backup.taken_s))
-                        ". Its present data goes to the trash." (must_unmap(seen.view, volume))
+                        (links::volume(view, volume.id)) " gets back its content of " (date(backup.taken_s))
+                        ". Its present data goes to the trash." (must_unmap(view, volume))
                     }
-                    None => { (backup.volume()) " is created with its content of " (date(backup.taken_s)) "." }
+                    None => { (restored.name) " is created with its content of " (date(backup.taken_s)) "." }
                 }
             }
         }

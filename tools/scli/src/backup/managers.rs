@@ -38,10 +38,10 @@ pub(super) async fn can_run(matches: &ArgMatches, verb: &str, given: &ArgMatches
 
 /// Lists the backups of the named stores, makes some, or restores some.
 pub(super) async fn run(matches: &ArgMatches, verb: &str, given: &ArgMatches, format: Format) -> anyhow::Result<()> {
-    let session = Session::open(matches).context("without a login, name the store with --from")?;
-    let (view, store) =
-        (ask::system_view(&session).await?, given.get_one::<String>(if verb == "add" { "to" } else { "from" }));
-    demand_sets(&view).context("name the store with --from")?;
+    let option = if verb == "add" { "to" } else { "from" };
+    let session = Session::open(matches).with_context(|| format!("without a login, name the store with --{option}"))?;
+    let (view, store) = (ask::system_view(&session).await?, given.get_one::<String>(option));
+    demand_sets(&view).with_context(|| format!("give the store's URL with --{option}"))?;
     if verb == "list" {
         let QueryAnswer::Backups(mut catalogues) = ask::query(&session, Query::Backups).await? else {
             bail!("unexpected answer")

@@ -37,7 +37,10 @@ pub(crate) fn admit(state: &State, observed: &Observed, mut command: Admin) -> R
     if let JobOrder::RestoreSet(order) = job
         && order.replaces()
     {
-        follow_renames(state, order)?;
+        order.follow_renames(
+            state.system().map(|record| record.system.id).unwrap_or_default(),
+            state.volumes.values(),
+        )?;
     }
     if let JobOrder::RestoreSet(order) = &*job
         && state.running_job_with(job).is_none()
@@ -79,29 +82,6 @@ fn find<'a>(state: &State, observed: &'a Observed, order: &RestoreOrder) -> Resu
         return refuse(ErrorCode::InvalidArgument, message, remedy);
     }
     Ok(Some(newest))
-}
-
-/// A volume that was renamed since its backup is replaced under its present name. If another one has its old name, the user must choose.
-fn follow_renames(state: &State, order: &mut RestoreOrder) -> Result<(), CommandError> {
-    let present = Vec::from_iter(state.volumes.values().filter(|volume| volume.needs_protection()));
-    let by_identity = BTreeMap::from_iter(present.iter().map(|own| (state.identity_of(own).to_string(), &own.name)));
-    for volume in &mut order.volumes {
-        let renamed = volume.identity.as_ref().and_then(|identity| by_identity.get(identity));
-        let Some(new_name) = renamed.filter(|name| ***name != volume.name) else { continue };
-        if state.volume_named(&volume.name).is_none() {
-            volume.name.clone_from(new_name);
-        } else if order.only.is_empty() {
-            let name = &volume.name;
-            let message = format!(
-                "Backup {} is of the volume that is now called {new_name}, and {name} is another one",
-                volume.backup
-            );
-            let remedy =
-                format!("to replace {new_name}, rename {name} first; to replace {name}, name the volumes with --only");
-            return refuse(ErrorCode::VolumeNameInUse, message, remedy);
-        }
-    }
-    Ok(())
 }
 
 /// Refuses to put back only some of a container's volumes that have backups in the store, unless the user has named them.

@@ -100,12 +100,10 @@ fn fill(mut turns: Vec<Turn>, expected: &[VolumeId]) -> Vec<PlannedSet> {
             sets.push(turn.set);
         } else {
             unknown.volumes.extend(turn.set.volumes);
-            unknown.absent.extend(turn.set.absent);
+            unknown.absent.extend(turn.set.absent.into_iter().filter(|_| expected.is_empty()));
         }
     }
-    if !expected.is_empty() {
-        unknown.absent = expected.iter().copied().filter(|volume| !unknown.volumes.contains(volume)).collect();
-    }
+    unknown.absent.extend(expected.iter().filter(|volume| !unknown.volumes.contains(volume)));
     sets.extend((!unknown.volumes.is_empty()).then_some(unknown));
     sets
 }
