@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::coding::Scheme;
 use crate::error::CommandError;
 
-/// From so many percent of its chunk table on, a device takes new shards only while its space is fuller than that table.
-pub const RECORDS_PERCENT_MAX: u64 = 70;
-
 /// What some data takes on all devices together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -486,7 +486,7 @@ pub struct DeviceReport {
     /// Copies to it wait for space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copies_wait: bool,
-    /// It is beyond [`crate::space::Limit::IncompleteCopies`].
+    /// It is beyond [`crate::space::Use::IncompleteCopy`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub nearly_full: bool,
     /// How much is taken of its places for chunks, of which each snapshot of a chunk takes one: percent.

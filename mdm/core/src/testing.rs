@@ -472,7 +472,7 @@ impl Live {
                 state.pgs.holdings().get(&device).map_or(0, |held| held.groups.len() as u64 - held.new_copies());
             let shard_bytes = self.coding.iter().find(|(own, _)| *own == device).map_or(0, |(_, own)| own.shard_bytes);
             let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes + shard_bytes);
-            let nearly_full = used_bytes > mdm_api::space::Limit::IncompleteCopies.used_bytes(size_bytes, 1);
+            let nearly_full = used_bytes > mdm_api::space::Use::IncompleteCopy.used_bytes(size_bytes, 1);
             let free_bytes = size_bytes.saturating_sub(used_bytes);
             let places_percent = self.table_percent;
             DeviceReport { device, used_bytes, free_bytes, nearly_full, places_percent, ..DeviceReport::default() }

@@ -2,8 +2,9 @@
 
 use mdm_api::assessment::Resource;
 use mdm_api::coding::Scheme;
-use mdm_api::coding_estimate::{PoolEstimate, RECORDS_PERCENT_MAX, Usage, WithScheme};
+use mdm_api::coding_estimate::{PoolEstimate, Usage, WithScheme};
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::space::RECORDS_PERCENT_MAX;
 use mdm_api::text::{sentence, size};
 use serde_json::{Value, json};
 

@@ -53,8 +53,6 @@ pub const RESYNC_DEBT_MS: u64 = 1000;
 pub const SERVED_SPAN_MS: u64 = 1000;
 /// How long after a group whose members did not answer the next one is compared.
 pub const COMPARE_AGAIN_MS: u64 = 1000;
-/// See [`mdm_api::space::SHARE_UNITS_MIN`].
-pub const SHARE_AUS_MIN: u64 = mdm_api::space::SHARE_UNITS_MIN;
 /// How long after layers could not be merged for want of room, or of a good copy, this is tried again.
 pub const TIDY_AGAIN_MS: u64 = 60_000;
 /// The time between two passes over a tree whose writes wait for space.

@@ -11,7 +11,7 @@ use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
 use mdm_api::memory::MemoryReport;
-use mdm_api::space::Limit;
+use mdm_api::space::Use;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES};
 use sds_api::client::{ClientError, ClientOperation};
 use sds_replica::Role;
@@ -21,7 +21,7 @@ use crate::devices::{Device, Open};
 use crate::disk_meter::DiskHistogram;
 use crate::lost_blocks::LostCounts;
 use crate::node::Node;
-use crate::shares::is_beyond;
+use crate::shares::allows;
 
 /// Upper ends of the latency buckets in nanoseconds; one more bucket is for the rest.
 const LATENCY_BOUNDS_NS: [u64; 12] = [
@@ -364,9 +364,7 @@ impl Node {
                 full: self.is_full(*device),
                 freed_bytes: space.aus_quarantined * AU_BYTES as u64,
                 copies_wait: self.copies_wait(*device),
-                nearly_full: slot
-                    .open()
-                    .is_some_and(|open| is_beyond(Limit::IncompleteCopies, &space, open.store.primaries)),
+                nearly_full: slot.open().is_some_and(|open| !allows(Use::IncompleteCopy, &space, open.store.primaries)),
                 places_percent: (space.records_total - space.records_free) * 100 / space.records_total.max(1),
                 lost_blocks: lost.clone().map(|(_, blocks)| blocks).sum(),
                 lost_in: lost.map(|(layer, _)| *layer).take(LOST_LAYERS_MAX).collect(),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
-use mdm_api::space::{self, Limit, UNIT_BYTES};
+use mdm_api::space::{self, CREDIT_UNITS_MIN, UNIT_BYTES, Use, allowance};
 use sds_api::block::AU_BYTES;
 use sds_api::peer::CreditGrant;
 use sds_store::counters::Space;
@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 use crate::action::{Action, Severity};
 use crate::devices::Stage;
-use crate::limits::{FULL_AFTER_MS, SHARE_AUS_MIN, SHARE_JOURNAL_MIN};
+use crate::limits::{FULL_AFTER_MS, SHARE_JOURNAL_MIN};
 use crate::node::{Node, Work};
 use crate::throttle::earn_merges;
 
@@ -122,7 +122,7 @@ impl Node {
     /// Says once when writes begin to wait for room on a device, and when they do no longer.
     pub(crate) fn watch_room(&mut self, out: &mut Vec<Action>) {
         for (device, share) in &self.shares.given {
-            let is_short = share.aus < SHARE_AUS_MIN;
+            let is_short = share.aus < CREDIT_UNITS_MIN;
             let fullness = self.shares.fullness.entry(*device).or_default();
             if !fullness.has_changed(self.now, is_short) {
                 continue;
@@ -213,17 +213,9 @@ impl Fullness {
     }
 }
 
-/// True if a device is beyond the limit, even when its freed units are usable again.
-pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
-    let space = space.without_reservations();
-    space.aus_unused() + space.aus_quarantined < limit.free_units(space.aus_total, primaries)
-        || space.records_free < limit.free_units(space.records_total, primaries)
-}
-
-/// True if a device may take one more chunk of a new copy now.
-pub(crate) fn takes_copies(space: &Space, primaries: u64) -> bool {
-    !is_beyond(Limit::Copies, space, primaries)
-        && space.without_reservations().aus_free >= Limit::IncompleteCopies.free_units(space.aus_total, primaries)
+/// True if a device has room for this use, beside what thick volumes have reserved.
+pub(crate) fn allows(of: Use, space: &Space, primaries: u64) -> bool {
+    allowance(of, &space.without_reservations().fill(), primaries).is_ok()
 }
 
 /// True if the old share may have been too small for a write, and the new one is much larger. A primary that waits sends nothing that
@@ -231,8 +223,8 @@ pub(crate) fn takes_copies(space: &Space, primaries: u64) -> bool {
 fn ends_shortage(before: CreditGrant, now: CreditGrant) -> bool {
     let has_grown = |before: u64, now: u64, enough: u64| before < enough && (now >= enough || now > 2 * before);
     has_grown(before.journal_bytes, now.journal_bytes, SHARE_JOURNAL_MIN)
-        || has_grown(before.aus, now.aus, SHARE_AUS_MIN)
-        || has_grown(before.thick_aus, now.thick_aus, SHARE_AUS_MIN)
+        || has_grown(before.aus, now.aus, CREDIT_UNITS_MIN)
+        || has_grown(before.thick_aus, now.thick_aus, CREDIT_UNITS_MIN)
 }
 
 /// What each of `primaries` may have under way.
@@ -243,7 +235,7 @@ fn share(space: &Space, primaries: u64) -> CreditGrant {
     } else if space.covers_reservations() {
         // Never empty. Freed units may be unusable until a checkpoint, and only a little is under way meanwhile.
         (space.aus_free / primaries)
-            .clamp(SHARE_AUS_MIN, space::largest_share(space.aus_total, primaries, SHARE_AUS_MIN))
+            .clamp(CREDIT_UNITS_MIN, space::largest_credit(space.aus_total, primaries, CREDIT_UNITS_MIN))
     } else {
         units(space, primaries)
     };
@@ -255,7 +247,7 @@ fn share(space: &Space, primaries: u64) -> CreditGrant {
 fn journal_share(space: &Space, primaries: u64) -> u64 {
     let room = space.journal_free.saturating_sub(space::reserve(space.journal_total, primaries, SHARE_JOURNAL_MIN));
     let least = if room >= SHARE_JOURNAL_MIN { SHARE_JOURNAL_MIN } else { 0 };
-    let share = part(space.journal_total, space.journal_free, primaries, SHARE_JOURNAL_MIN).max(least);
+    let share = space::credit(space.journal_total, space.journal_free, primaries, SHARE_JOURNAL_MIN).max(least);
     match space.log_percent {
         100.. => 0,
         75.. => share.min(SHARE_JOURNAL_MIN),
@@ -263,10 +255,8 @@ fn journal_share(space: &Space, primaries: u64) -> u64 {
     }
 }
 
-/// A unit may be the first of its chunk, and then takes a record too: as many units as there are records to be had.
 fn units(space: &Space, primaries: u64) -> u64 {
-    let records = part(space.records_total, space.records_free, primaries, SHARE_AUS_MIN);
-    part(space.aus_total, space.aus_free, primaries, SHARE_AUS_MIN).min(records)
+    allowance(Use::Write, &space.fill(), primaries).unwrap_or(0)
 }
 
 /// What the saved state of each of `groups` may take, so that there is always room for all of them. A store takes none that is longer
@@ -275,27 +265,9 @@ fn state_bytes(space: &Space, groups: u64) -> usize {
     (space.journal_total / (STATES_SHARE * groups).max(32)) as usize
 }
 
-/// One of `count` parts, with nothing of what is kept free for parts that were given out before.
-fn part(total: u64, free: u64, count: u64, least: u64) -> u64 {
-    (free.saturating_sub(space::reserve(total, count, least)) / count).min(space::largest_share(total, count, least))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn all_old_shares_together_always_fit_into_what_is_kept_free() {
-        for total in [4096_u64, 65_536, 1 << 20] {
-            for count in [1, 3, 12] {
-                let full = part(total, total, count, 32);
-                let reserve = (full * count).min(total / 4);
-                // Down to the reserve nothing new is given out; what was given out before is at most the reserve.
-                assert_eq!(part(total, reserve, count, 32), 0);
-                assert!(full * count <= reserve || full == 32, "{total} {count}");
-            }
-        }
-    }
 
     #[test]
     fn a_fresh_device_gives_everybody_room_for_a_whole_chunk() {
@@ -325,24 +297,6 @@ mod tests {
         assert_eq!([50, 80, 100].map(|percent| journal_share(&space(percent), 2)), [128 << 20, SHARE_JOURNAL_MIN, 0]);
     }
 
-    // Found by simulation: a full device had accepted a write that it could not store.
-    #[test]
-    fn whoever_has_only_current_shares_is_never_refused() {
-        for (total, count) in [(1141, 1), (1141, 3), (65_536, 12)] {
-            let mut free = total;
-            // Everybody writes as much as is allowed, is acknowledged, and goes on, until nobody may any more.
-            let mut shares = vec![part(total, free, count, 32); count as usize];
-            while shares.iter().any(|share| *share > 0) {
-                for share in &mut shares {
-                    assert!(*share <= free, "{total} {count}: {share} of {free}");
-                    free -= *share;
-                    *share = part(total, free, count, 32);
-                }
-            }
-            assert!(free <= total / 2, "most of it can be used");
-        }
-    }
-
     /// How much of a device's data area is used, in percent, when writes of so many units begin to wait.
     fn fills(data_mib: u64, primaries: u64, units: u64) -> u64 {
         let (aus_total, records_total) = (16 * data_mib, (2 * data_mib).max(720));
@@ -367,17 +321,6 @@ mod tests {
         }
         for (data_mib, primaries) in [(95, 6), (400, 12), (1900, 40)] {
             assert!(fills(data_mib, primaries, 16) > 50, "{data_mib}, {primaries}: {}", fills(data_mib, primaries, 16));
-        }
-    }
-
-    #[test]
-    fn writes_of_whole_chunks_go_on_up_to_the_limit_that_managers_plan_with() {
-        for (total, count) in [(1141, 1), (1141, 5), (6880, 4), (30_000, 40), (1 << 24, 300)] {
-            let [copies, incomplete, writes] =
-                [Limit::Copies, Limit::IncompleteCopies, Limit::Writes].map(|limit| limit.free_units(total, count));
-            assert!(part(total, writes, count, SHARE_AUS_MIN) >= SHARE_AUS_MIN, "{total} {count}");
-            assert!(part(total, writes - 1, count, SHARE_AUS_MIN) < SHARE_AUS_MIN, "{total} {count}");
-            assert!(copies > incomplete + SHARE_AUS_MIN && incomplete > writes + SHARE_AUS_MIN, "{total} {count}");
         }
     }
 

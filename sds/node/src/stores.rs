@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
+use mdm_api::space::Use;
 use sds_api::answer::{Answer, Piece, PieceContent, StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
@@ -27,7 +28,7 @@ use sds_store::pack::{PackDone, PackTask};
 use sds_store::store::Store;
 
 use crate::limits::CAPTURES_MAX;
-use crate::shares::takes_copies;
+use crate::shares::allows;
 
 /// What came out of a store.
 pub(crate) enum Outcome {
@@ -282,7 +283,7 @@ impl OpenStore {
 
     /// True if a copy waits because the device is too full.
     pub(crate) fn copies_wait(&self) -> bool {
-        let is_short = !takes_copies(&self.space(), self.primaries);
+        let is_short = !allows(Use::Copy, &self.space(), self.primaries);
         let mut first = self.held.values().filter_map(VecDeque::front);
         first.any(|(_, request)| self.is_beyond_limit(request) || is_short && is_copy(request))
     }
@@ -299,7 +300,7 @@ impl OpenStore {
         };
         units > 0 && {
             let space = self.space();
-            !takes_copies(&Space { aus_free: space.aus_free.saturating_sub(units), ..space }, self.primaries)
+            !allows(Use::Copy, &Space { aus_free: space.aus_free.saturating_sub(units), ..space }, self.primaries)
         }
     }
 

@@ -1,5 +1,7 @@
 //! Room and counters of a store.
 
+use mdm_api::space::Fill;
+
 /// Room on a device. Credits are made of this (I24).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Space {
@@ -47,6 +49,17 @@ impl Space {
     /// True if thick volumes can write all that they have reserved (I44).
     pub fn covers_reservations(&self) -> bool {
         self.aus_unused() + self.aus_quarantined >= self.aus_owed && self.records_free >= self.records_owed
+    }
+
+    /// For [`mdm_api::space::allowance`]. Reserved space counts as free here.
+    pub fn fill(&self) -> Fill {
+        Fill {
+            units: self.aus_total,
+            free_units: self.aus_free,
+            freed_units: self.aus_discarding + self.aus_quarantined,
+            records: self.records_total,
+            free_records: self.records_free,
+        }
     }
 
     /// What is left for thin volumes and for copies.

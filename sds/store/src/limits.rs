@@ -26,10 +26,6 @@ pub const CONTROL_KEEPS: (u64, u64) = (40, 10);
 pub const COMPACTION_KEEPS: (u64, u64) = (80, 6);
 /// What states, which let entries go, leave free for the commit mark on which the tail hangs.
 pub const STATE_KEEPS: (u64, u64) = (160, 2);
-/// What copies leave free of units and of records: this part of them, half of what servers keep back from writers. A device whose
-/// last unit went to a copy could apply nothing more, and so free nothing. Copies that take no more units than they replace
-/// may leave less.
-pub const COPIES_KEEP: u64 = 32;
 /// The least journal: a few frames of the largest kind must fit in the reserves. Small ones are for tests.
 pub const JOURNAL_BYTES_MIN: u64 = 128 << 10;
 /// The least journal of a device formatted by default.

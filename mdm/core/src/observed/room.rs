@@ -12,7 +12,7 @@ use mdm_api::control::DeviceReport;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
 use mdm_api::placement::CHUNK_BYTES;
-use mdm_api::space::Limit;
+use mdm_api::space::Use;
 
 use crate::observed::survey::{Row, Survey};
 use crate::replicated::placement::{Slot, Units, slots_in};
@@ -36,7 +36,7 @@ const SEARCH_STEPS: u32 = 10;
 /// Bytes of data that copying can place on those devices of the pool that stay.
 pub(crate) fn fits(state: &State, pool: &StoragePool, stays: impl Fn(DeviceId) -> bool) -> u64 {
     let staying = slots_in(state, pool.id).filter(|(device, _)| stays(*device));
-    holds(&staying.map(|(_, slot)| slot).collect::<Vec<_>>(), pool, Limit::Copies)
+    holds(&staying.map(|(_, slot)| slot).collect::<Vec<_>>(), pool, Use::Copy)
 }
 
 /// The same with the shards that the pool has.
@@ -51,11 +51,11 @@ pub(crate) fn fits_mix(
 }
 
 /// Bytes of data that these devices hold with all copies until they reach the limit. 0 if they are in too few fault units.
-pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Limit) -> u64 {
+pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Use) -> u64 {
     let usable: Vec<Slot> =
         devices.iter().zip(usable_bytes(devices, pool, limit)).map(|(slot, weight)| Slot { weight, ..*slot }).collect();
     let even = Units::of(usable.iter().copied()).usable_bytes(pool.copies);
-    if limit == Limit::Writes {
+    if limit == Use::Write {
         // Writes go where the groups are: see `room`.
         return even;
     }
@@ -80,7 +80,7 @@ pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Limit) -> u64 {
 }
 
 /// What each of the devices holds at the limit, when the pool is spread over them.
-fn usable_bytes(devices: &[Slot], pool: &StoragePool, limit: Limit) -> impl Iterator<Item = u64> {
+fn usable_bytes(devices: &[Slot], pool: &StoragePool, limit: Use) -> impl Iterator<Item = u64> {
     let all: u128 = devices.iter().map(|slot| u128::from(slot.weight)).sum();
     let copies = u128::from(pool.pg_count) * u128::from(pool.copies);
     let most = (devices.len() as u64).min(pool.pg_count.into());
@@ -109,8 +109,8 @@ fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -
     let devices = holding.clone().count() as u64;
     // An unavailable device that holds no copies has been replaced, and does not count.
     let counted = survey.in_pool(pool.id).filter(|row| devices == 0 || row.copies > 0 || row.is_fit);
-    let spread = holds(&counted.filter_map(|row| row.slot).collect::<Vec<_>>(), pool, Limit::Writes);
-    let usable = |row: &Row<'_>| Limit::Writes.used_bytes(row.device.size_bytes, row.copies.min(devices));
+    let spread = holds(&counted.filter_map(|row| row.slot).collect::<Vec<_>>(), pool, Use::Write);
+    let usable = |row: &Row<'_>| Use::Write.used_bytes(row.device.size_bytes, row.copies.min(devices));
     // So much data can all groups together have until this device has so many bytes.
     let of_all = |row: &Row<'_>, bytes: u64| {
         u64::try_from(u128::from(bytes) * u128::from(pool.pg_count) / u128::from(row.copies)).unwrap_or(u64::MAX)
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_pool_of_unequal_servers_is_as_full_as_the_smaller_ones() {
         let world = pool(&[vec![GIB, 6 * GIB], vec![GIB]], 2);
-        let usable = Limit::Writes.used_bytes(GIB, 3);
+        let usable = Use::Write.used_bytes(GIB, 3);
         assert_eq!(room_with(&world, 0), PoolRoom { capacity_bytes: usable, free_bytes: usable });
         assert_eq!(room_with(&world, usable * 905 / 1000).used_percent(), 90, "of all bytes only 21 % are in use");
         // A device that was just added takes its part when it has copies.
@@ -253,7 +253,7 @@ mod tests {
             let data = empty.capacity_bytes / 100 * percent;
             let room = room_with(&world, data);
             for report in filled(state, pool, data + room.free_bytes) {
-                prop_assert!(report.used_bytes <= Limit::Writes.used_bytes(state.devices()[&report.device].size_bytes, 1), "{report:?}");
+                prop_assert!(report.used_bytes <= Use::Write.used_bytes(state.devices()[&report.device].size_bytes, 1), "{report:?}");
             }
             prop_assert!(room.free_bytes + data + GIB / 64 >= empty.capacity_bytes, "{room:?}");
         }

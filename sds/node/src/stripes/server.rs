@@ -1,31 +1,24 @@
 //! What the stripes of a device may know of this server.
 
-use mdm_api::coding_estimate::RECORDS_PERCENT_MAX;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DeviceState;
-use mdm_api::space::{SHARE_UNITS_MIN, reserve};
-use sds_api::block::{CHUNK_AUS, LayerKey};
+use mdm_api::space::Use;
+use sds_api::block::LayerKey;
 use sds_api::shards::SpaceLimit;
 use sds_api::stripe::Stripe;
 use sds_replica::Replica;
-use sds_store::counters::Space;
-use sds_store::limits::COPIES_KEEP;
 use sds_store::superblock::FORMAT_VERSION;
 use sds_stripes::limits::READ_BYTES_MAX;
 use sds_stripes::{Link, Server};
 
 use crate::merge_room::merge_room;
 use crate::node::Node;
-use crate::shares::takes_copies;
+use crate::shares::allows;
 
 /// A pool counts as full for so long after space was missing.
 const FULL_MS: u64 = 60_000;
-/// Encoding may pass the limit for writes by this part of a device, or by two batches. So a full pool can free itself (P12).
-const OVERDRAFT_PART: u64 = 256;
-/// What the shards of one batch take on a holder, at most.
-const BATCH_AUS: u64 = CHUNK_AUS as u64;
 
 pub(super) struct ServerView<'a> {
     pub(super) node: &'a Node,
@@ -82,12 +75,12 @@ impl Server for ServerView<'_> {
 
     fn has_room(&self, limit: SpaceLimit) -> bool {
         let Some(open) = self.node.devices.get(&self.device).and_then(|slot| slot.open()) else { return false };
-        let (space, primaries) = (open.store.space(), open.store.primaries);
-        if limit == SpaceLimit::Copies {
-            takes_copies(&space, primaries)
-        } else {
-            takes_new_stripes(&space.without_reservations(), primaries, limit)
-        }
+        let of = match limit {
+            SpaceLimit::Copies => Use::Copy,
+            SpaceLimit::NewStripes => Use::NewShards,
+            SpaceLimit::OwnCopy => Use::OwnShards,
+        };
+        allows(of, &open.store.space(), open.store.primaries)
     }
 
     fn read_bytes_max(&self) -> usize {
@@ -101,19 +94,4 @@ impl Server for ServerView<'_> {
     fn saved_blocks_min(&self) -> usize {
         self.node.slices.limits.saved_blocks_min
     }
-}
-
-/// Shards take records on top of those of the copies. So they stop where the records would run out before the space.
-fn takes_new_stripes(space: &Space, primaries: u64, limit: SpaceLimit) -> bool {
-    let free = space.aus_unused() + space.aus_quarantined;
-    let overdraft = (space.aus_total / OVERDRAFT_PART).max(2 * BATCH_AUS);
-    let reserve = reserve(space.aus_total, primaries, SHARE_UNITS_MIN);
-    // Other holders stop sooner, also before the store refuses them. Else no group could free a device that they have filled.
-    let least = match limit {
-        SpaceLimit::OwnCopy => reserve.saturating_sub(2 * overdraft),
-        _ => reserve.saturating_sub(overdraft).max(space.aus_total / COPIES_KEEP + 3 * BATCH_AUS),
-    };
-    let percent_used = |free: u64, total: u64| 100 * total.saturating_sub(free) / total.max(1);
-    let records_percent = percent_used(space.records_free, space.records_total);
-    free >= least && records_percent <= RECORDS_PERCENT_MAX.max(percent_used(free, space.aus_total))
 }

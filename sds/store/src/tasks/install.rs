@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use mdm_api::space::Use;
 use sds_api::answer::{Answer, StoreError};
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
@@ -23,7 +24,6 @@ use crate::census::Census;
 use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::{Journal, split_buffers};
-use crate::limits::COPIES_KEEP;
 use crate::log::control::Control;
 use crate::log::frames::Item;
 use crate::mutants::StoreMutant;
@@ -273,7 +273,7 @@ fn has_units_for_copy(state: &State, key: LayerKey, copied: u16, other_units: u6
         layer.map_or(0, |layer| (layer.units().count() + layer.loose().len().div_ceil(AU_BLOCKS.into())) as u64);
     let left_bare = layer.map_or(0, |layer| state.units_written(layer) & layer.units_kept() & !copied);
     let wanted = u64::from(copied.count_ones()) + other_units;
-    let mut kept = state.space.units().total() / COPIES_KEEP;
+    let mut kept = Use::Install.free_units(state.space.units().total(), 1);
     if wanted <= replaced {
         // It gives back as many when the tail has passed, and a full device must get back in sync. Half of what is free
         // and of what waits for the tail stays: copies one behind the other would leave writers nothing.
@@ -287,7 +287,7 @@ fn has_units_for_copy(state: &State, key: LayerKey, copied: u16, other_units: u6
 
 fn has_record_for_copy(state: &State, key: LayerKey) -> bool {
     let has_record = state.table.get(&key).is_some_and(|layer| state.table.layers().is_record(layer.slot));
-    has_record || state.table.layers().free_slots() > state.table.layers().slot_count() / COPIES_KEEP
+    has_record || state.table.layers().free_slots() > Use::Install.free_units(state.table.layers().slot_count(), 1)
 }
 
 /// Runs of plain blocks and of the pack's pages that lie together on the device, with their data.

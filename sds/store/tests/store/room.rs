@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Term, Version};
 use mdm_api::ids::VtreeId;
+use mdm_api::space::Use;
 use sds_api::answer::{Answer, PieceContent, StoreError};
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
 use sds_api::checksum::block_checksums;
@@ -10,7 +11,7 @@ use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{LayerContent, Request, Token};
 use sds_store::action::Action;
 use sds_store::io::DiskOp;
-use sds_store::limits::{COPIES_KEEP, SLICE_LAYERS};
+use sds_store::limits::SLICE_LAYERS;
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 
@@ -153,7 +154,7 @@ fn copies_leave_units_for_what_has_to_be_applied() {
     let refused = (0..).find_map(|index| machine.call(install(layer(1, index, 0), &one_in_each_unit())).err());
     assert_eq!(refused, Some(StoreError::NoSpace));
     let space = machine.store.space();
-    assert!(space.aus_free >= space.aus_total / COPIES_KEEP, "{space:?}");
+    assert!(space.aus_free >= Use::Install.free_units(space.aus_total, 1), "{space:?}");
     machine.call(Request::Append { entries: vec![write(pg(0), 1, 1, layer(2, 0, 0), 0, &[1])] }).unwrap();
 }
 
@@ -233,7 +234,7 @@ fn all_that_a_nearly_full_device_has_can_be_copied_to_it_again() {
         let entry = write(pg(0), 1, last, layer(2, last / 16, 0), (last % 16 * 16) as u16, &[last]);
         machine.call(Request::Append { entries: vec![entry] }).unwrap();
     }
-    assert!(machine.store.space().aus_total / COPIES_KEEP > 6);
+    assert!(Use::Install.free_units(machine.store.space().aus_total, 1) > 6);
     for index in 0..count {
         let is_there = (0..100).any(|_| {
             machine.tick(100);

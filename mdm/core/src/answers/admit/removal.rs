@@ -9,7 +9,7 @@ use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
 use mdm_api::model::{StoragePool, Volume};
 use mdm_api::recovery::RecoveryCommand;
 use mdm_api::remedy::Remedy;
-use mdm_api::space::Limit;
+use mdm_api::space::Use;
 use mdm_api::text::size;
 
 use super::refuse;
@@ -115,7 +115,7 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     let wanted = StoragePool { copies, ..pool.clone() };
     let data = room::with_copies(&survey, &pool, &wanted, data);
     let fits = room::fits(state, &wanted, |_| true);
-    let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Limit::Writes);
+    let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Use::Write);
     // With too few servers the command itself is refused.
     if copies <= pool.copies || data <= fits || capacity == 0 {
         return Ok(());

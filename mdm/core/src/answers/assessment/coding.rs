@@ -1,9 +1,9 @@
 //! How far erasure coding has come in a pool, why it pauses, and how many failures the pool's data survives.
 
 use mdm_api::assessment::{CodingPause, PoolCoding, Resource};
-use mdm_api::coding_estimate::RECORDS_PERCENT_MAX;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::DeviceId;
+use mdm_api::space::{Fill, Shortage, UNIT_BYTES, Use, allowance};
 
 use super::{Facts, PoolFacts};
 use crate::observed::room::{coding_figures, open_report};
@@ -13,6 +13,18 @@ use crate::replicated::state::{PgRecord, of_pool};
 pub(crate) fn space_percent(report: &DeviceReport) -> u64 {
     let taken = report.used_bytes.saturating_add(report.capacity.reserved_bytes);
     taken.saturating_mul(100) / report.used_bytes.saturating_add(report.free_bytes).max(1)
+}
+
+/// Asks the rule by which its server refuses shards. The report has the chunk table only in percent.
+fn lacks_records_for_shards(report: &DeviceReport) -> bool {
+    let fill = Fill {
+        units: report.used_bytes.saturating_add(report.free_bytes) / UNIT_BYTES,
+        free_units: report.free_bytes.saturating_sub(report.capacity.reserved_bytes) / UNIT_BYTES,
+        freed_units: report.freed_bytes / UNIT_BYTES,
+        records: 100,
+        free_records: 100_u64.saturating_sub(report.places_percent),
+    };
+    allowance(Use::NewShards, &fill, 1) == Err(Shortage::Records)
 }
 
 /// `None` if the pool has neither a scheme nor rows.
@@ -74,8 +86,7 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
         return Some(CodingPause::NoRow);
     }
     is_refused.then_some(())?;
-    let spares_table = |report: &DeviceReport| report.places_percent > RECORDS_PERCENT_MAX.max(space_percent(report));
-    Some(if reports(facts, own).any(spares_table) {
+    Some(if reports(facts, own).any(lacks_records_for_shards) {
         CodingPause::ChunkTable
     } else if reports(facts, own).any(|report| report.full || report.nearly_full) {
         CodingPause::Space

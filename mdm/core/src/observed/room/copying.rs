@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
-use mdm_api::space::Limit;
+use mdm_api::space::Use;
 
 use super::{copy_bytes, usable_bytes, used_bytes};
 use crate::observed::Observed;
@@ -30,7 +30,7 @@ impl CopySpace {
             Self { group_bytes, left: BTreeMap::new(), working: BTreeSet::new(), with_space: BTreeSet::new() };
         let (rows, slots): (Vec<_>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
-        for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Limit::Copies)) {
+        for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Use::Copy)) {
             let taken = used_bytes(row).unwrap_or_default().saturating_add(row.new_copies.saturating_mul(group_bytes));
             if let Some(left) = usable.checked_sub(taken)
                 && !row.report.is_some_and(|report| report.full || report.nearly_full || report.copies_wait)

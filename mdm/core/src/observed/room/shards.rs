@@ -4,7 +4,7 @@ use mdm_api::assessment::PoolCoding;
 use mdm_api::capacity::Packed;
 use mdm_api::coding::{CodingReport, Scheme};
 use mdm_api::model::StoragePool;
-use mdm_api::space::Limit;
+use mdm_api::space::Use;
 
 use super::{copy_bytes, counted_once, holds, open_report};
 use crate::observed::survey::{Row, Survey};
@@ -113,12 +113,12 @@ pub(crate) fn coding_figures(survey: &Survey<'_>, pool: &StoragePool) -> Option<
 /// How large [`super::data_bytes`] may be for copying to place it on these devices, with the present mix of copies and shards. 0 if
 /// they are in too few fault units.
 pub(crate) fn holds_mix(survey: &Survey<'_>, devices: &[Slot], pool: &StoragePool) -> u64 {
-    let (of_copies, width) = (holds(devices, pool, Limit::Copies), survey.widest_row(pool.id) as u8);
+    let (of_copies, width) = (holds(devices, pool, Use::Copy), survey.widest_row(pool.id) as u8);
     if width == 0 {
         return of_copies;
     }
     // A row needs more fault units than copies do, so large units are of less use to it.
-    let of_position = holds(devices, &StoragePool { copies: width, ..pool.clone() }, Limit::Copies);
+    let of_position = holds(devices, &StoragePool { copies: width, ..pool.clone() }, Use::Copy);
     let of_shards = u128::from(of_position) * u128::from(width) / u128::from(pool.copies.max(1));
     let (copies, shards) = (u128::from(copy_bytes(survey, pool)), u128::from(as_data(survey, pool)));
     // Each device is divided between the two, as they need it. This is what both take, in the measure of copies.

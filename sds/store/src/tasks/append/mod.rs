@@ -4,6 +4,7 @@ mod direct;
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
+use mdm_api::space::Use;
 use sds_api::answer::StoreError;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::buf::{aligned, is_aligned};
@@ -15,7 +16,7 @@ use crate::entries::{effect, merge_id};
 use crate::io::{DiskOp, IoClass};
 use crate::journal::Purpose;
 use crate::layer::{Effect, Pending, bits, units_of};
-use crate::limits::{COMMIT_MARK_DELAY_MS, COPIES_KEEP};
+use crate::limits::COMMIT_MARK_DELAY_MS;
 use crate::log::group::LogEntry;
 use crate::mutants::StoreMutant;
 use crate::state::State;
@@ -192,7 +193,7 @@ fn admit(
     // A large write needs fresh units even where it overwrites. It leaves the reserved ones to writes that need them (I44).
     let is_sparing = may_be_direct && !state.space.reservations().is_empty();
     let kept = if is_sparing {
-        state.space.reservations().owed_units() + state.space.units().total() / COPIES_KEEP
+        state.space.reservations().owed_units() + Use::Install.free_units(state.space.units().total(), 1)
     } else {
         0
     };

@@ -3,6 +3,7 @@
 //! Nothing leads from a unit to its layers. So a sweep visits all slots, and chooses units as it meets them.
 
 use mdm_api::epoch::Nanos;
+use mdm_api::space::{Fill, Use, allowance, repacking_is_urgent};
 use sds_api::blockmap::BlockMap;
 use sds_api::merge::SPARSE_BLOCKS_MAX;
 
@@ -19,8 +20,6 @@ const UNDERUSED_PART: u64 = 8;
 const UNDERUSED_PART_WHEN_SHORT: u64 = 64;
 /// A full device also repacks units with up to so many blocks.
 const BLOCKS_MAX_WHEN_FULL: u16 = 14;
-/// It counts as full when at most this part of its units is spare.
-const SPARE_PART_WHEN_FULL: u64 = 12;
 
 struct Sweep {
     slot: u32,
@@ -48,7 +47,8 @@ impl Repacker {
 
     /// `spare_units`: those of all `units` that nothing is promised.
     pub(crate) fn begin_if_due(&mut self, now: Nanos, shared: &SharedUnits, spare_units: u64, units: u64) {
-        let chosen_max = spare_units / 2;
+        let fill = Fill { units, free_units: spare_units, ..Fill::default() };
+        let chosen_max = allowance(Use::Repack, &fill, 1).unwrap_or(0);
         let has_new_holes = self.last_release > self.last_sweep;
         let pause_ms = if has_new_holes { PAUSE_MS } else { PAUSE_MS << self.idle_sweeps };
         if self.is_sweeping() || chosen_max == 0 || now.ms_since(self.last_sweep) < pause_ms {
@@ -56,7 +56,7 @@ impl Repacker {
         }
         // A removal in progress empties its units by itself.
         let is_quiet = now.ms_since(self.last_release) >= PAUSE_MS;
-        let is_full = spare_units <= units / SPARE_PART_WHEN_FULL;
+        let is_full = repacking_is_urgent(units, spare_units);
         let blocks_max = if is_quiet && is_full { BLOCKS_MAX_WHEN_FULL } else { SPARSE_BLOCKS_MAX };
         let underused = shared.underused(blocks_max);
         let is_short = underused * UNDERUSED_PART >= spare_units;

@@ -44,7 +44,7 @@ fn waiting(live: &Live) -> usize {
 
 fn assert_space_for_writes(live: &Live) {
     for row in Survey::of(&live.world.state, &live.observed).all() {
-        assert!(used_bytes(row).unwrap_or_default() <= Limit::Copies.used_bytes(row.device.size_bytes, 1));
+        assert!(used_bytes(row).unwrap_or_default() <= Use::Copy.used_bytes(row.device.size_bytes, 1));
     }
 }
 
