@@ -13,7 +13,7 @@ use mdm_api::erasure::ErasureProgress;
 use mdm_api::ids::{DeviceId, SystemId};
 use sds_disk::limits::IN_FLIGHT_MAX;
 use sds_disk::{Device, EngineChoice, EngineKind, OpenOptions, SubmitError};
-use sds_node::{EraseOrder, Event, NewDisk};
+use sds_node::{DiskToErase, Event, NewDisk};
 use sds_store::io::{DiskDone, DiskError, DiskRequest};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -31,7 +31,7 @@ const SEARCH_AGAIN: Duration = Duration::from_secs(30);
 enum Work {
     Open { device: DeviceId, opening: u64, search: Option<Search>, new: Option<NewDisk> },
     Close { device: DeviceId, handle: Arc<dyn Device> },
-    Erase { order: EraseOrder, search: Search, directory: PathBuf, progress: watch::Sender<ErasureProgress> },
+    Erase { target: DiskToErase, search: Search, directory: PathBuf, progress: watch::Sender<ErasureProgress> },
 }
 
 struct Job {
@@ -150,11 +150,11 @@ impl Disks {
     }
 
     /// Begins after the closing of the device, which is a job at the same path.
-    pub(crate) fn erase(&mut self, order: EraseOrder, path: String) {
+    pub(crate) fn erase(&mut self, target: DiskToErase, path: String) {
         let (progress, watched) = watch::channel(ErasureProgress::Zeroed(0));
-        self.erasures.insert(order.device, watched);
+        self.erasures.insert(target.device, watched);
         let work =
-            Work::Erase { order, search: self.search_now(order.device), directory: self.directory.clone(), progress };
+            Work::Erase { target, search: self.search_now(target.device), directory: self.directory.clone(), progress };
         self.queue_job(Job { path: PathBuf::from(path), work });
     }
 
@@ -339,9 +339,9 @@ fn run(path: &Path, work: Work, engine: EngineChoice, inbox: &Inbox) -> Option<O
             let label = result.is_ok().then(|| label::of(&path)).flatten();
             Some(Opened { device, opening, path, result, label })
         }
-        Work::Erase { order, search, directory, progress } => {
+        Work::Erase { target, search, directory, progress } => {
             device_list::note_erased(&directory, path);
-            erase::erase_device(search.elsewhere(path).as_deref().unwrap_or(path), order, &progress);
+            erase::erase_device(search.elsewhere(path).as_deref().unwrap_or(path), target, &progress);
             None
         }
         Work::Close { device, handle } => {

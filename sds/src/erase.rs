@@ -16,7 +16,7 @@ use mdm_api::ids::SystemId;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use sds_disk::limits::LOCK_TIMEOUT;
-use sds_node::EraseOrder;
+use sds_node::DiskToErase;
 use sds_store::limits::PAGE_BYTES;
 use sds_store::superblock::{Copy, SuperBlock};
 use tokio::sync::watch;
@@ -40,12 +40,12 @@ pub fn erase(directory: &Path, system: SystemId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Carries out an order of the managers, on a thread that may block. It stops when nobody watches its progress any more.
-pub(crate) fn erase_device(path: &Path, order: EraseOrder, progress: &watch::Sender<ErasureProgress>) {
+/// Carries out a request of the managers, on a thread that may block. It stops when nobody watches its progress any more.
+pub(crate) fn erase_device(path: &Path, target: DiskToErase, progress: &watch::Sender<ErasureProgress>) {
     let report = |bytes| progress.send(ErasureProgress::Zeroed(bytes)).ok().context("the erasure was stopped");
-    let result = erase_disk(path, |page| order.is_for(page), report)
+    let result = erase_disk(path, |page| target.is_for(page), report)
         .and_then(|is_erased| is_erased.then_some(()).context("its super block is not that of the device"));
-    let (device, path) = (order.device, path.display());
+    let (device, path) = (target.device, path.display());
     match &result {
         Ok(()) => tracing::info!(%device, %path, "the disk is erased"),
         Err(error) => tracing::error!(%device, %path, error = %format!("{error:#}"), "the disk is not erased"),
@@ -147,23 +147,23 @@ mod tests {
         disk
     }
 
-    const ORDER: EraseOrder =
-        EraseOrder { system: SystemId(1), device: DeviceId(2), incarnation: DeviceIncarnation(3) };
+    const TARGET: DiskToErase =
+        DiskToErase { system: SystemId(1), device: DeviceId(2), incarnation: DeviceIncarnation(3) };
 
     #[test]
-    fn an_order_erases_only_the_disk_of_its_system_device_and_incarnation() {
+    fn a_request_erases_only_the_disk_of_its_system_device_and_incarnation() {
         let (disk, (sender, progress)) = (device_of(1), watch::channel(ErasureProgress::Zeroed(0)));
         let before = std::fs::read(disk.path()).unwrap();
         for other in [
-            EraseOrder { system: SystemId(9), ..ORDER },
-            EraseOrder { device: DeviceId(9), ..ORDER },
-            EraseOrder { incarnation: DeviceIncarnation(9), ..ORDER },
+            DiskToErase { system: SystemId(9), ..TARGET },
+            DiskToErase { device: DeviceId(9), ..TARGET },
+            DiskToErase { incarnation: DeviceIncarnation(9), ..TARGET },
         ] {
             erase_device(disk.path(), other, &sender);
             assert_eq!(*progress.borrow(), ErasureProgress::Failed);
         }
         assert!(std::fs::read(disk.path()).unwrap() == before);
-        erase_device(disk.path(), ORDER, &sender);
+        erase_device(disk.path(), TARGET, &sender);
         assert_eq!(*progress.borrow(), ErasureProgress::Done);
         assert!(std::fs::read(disk.path()).unwrap() == vec![0; SIZE as usize]);
     }
@@ -173,8 +173,8 @@ mod tests {
         let disk = device_of(1);
         disk.as_file().set_len(2 * PIECE_BYTES).unwrap();
         let after_one_piece = |bytes| (bytes == 0).then_some(()).context("stopped");
-        assert!(erase_disk(disk.path(), |page| ORDER.is_for(page), after_one_piece).is_err());
-        assert!(erase_disk(disk.path(), |page| ORDER.is_for(page), |_| Ok(())).unwrap());
+        assert!(erase_disk(disk.path(), |page| TARGET.is_for(page), after_one_piece).is_err());
+        assert!(erase_disk(disk.path(), |page| TARGET.is_for(page), |_| Ok(())).unwrap());
     }
 
     #[test]

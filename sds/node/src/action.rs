@@ -3,22 +3,17 @@
 use std::fmt;
 
 use mdm_api::command::DaemonCommand;
-use mdm_api::ids::PgId;
-use mdm_api::ids::{DeviceId, SdsId};
+use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId, SdsId, SystemId};
 use mdm_api::recollection::Recollection;
 use sds_api::client::ClientReply;
 use sds_api::open::OpenRefusal;
 use sds_api::peer::{PeerBatch, PeerFrame};
 use sds_store::io::DiskRequest;
 use sds_store::pack::PackTask;
+use sds_store::superblock::{Copy, SuperBlock};
 use sds_stripes::EncodeTask;
 
-use crate::erasure::EraseOrder;
-use crate::event::KnownDevice;
-
-/// Names a command to the metadata manager, unique in the life of the process. A repeated one has a new number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CommandId(pub u64);
+use crate::event::{CommandId, KnownDevice};
 
 /// How much a notice matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +41,22 @@ impl fmt::Display for Notice {
     }
 }
 
+/// Which disk may be erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskToErase {
+    pub system: SystemId,
+    pub device: DeviceId,
+    pub incarnation: DeviceIncarnation,
+}
+
+impl DiskToErase {
+    /// True if the disk that begins with this page is the one that is meant.
+    pub fn is_for(&self, first_page: &[u8]) -> bool {
+        let Copy::Good(block) = SuperBlock::decode(first_page) else { return false };
+        (block.system, block.device, block.incarnation) == (self.system, self.device, self.incarnation)
+    }
+}
+
 /// An action that a server asks for; to be carried out in the order given.
 #[derive(Clone, Debug)]
 pub enum Action {
@@ -53,9 +64,9 @@ pub enum Action {
     OpenDevice { device: DeviceId, path: String },
     /// Let a device go, or stop its erasure.
     CloseDevice { device: DeviceId },
-    /// Zero the disk of a closed device beside the event loop, its first page last, if [`EraseOrder::is_for`] that page. Report with
+    /// Zero the disk of a closed device beside the event loop, its first page last, if [`DiskToErase::is_for`] that page. Report with
     /// [`crate::Event::Erasure`].
-    EraseDevice { order: EraseOrder, path: String },
+    EraseDevice { disk: DiskToErase, path: String },
     /// Carry operations out; answer with [`crate::Event::Disk`].
     Disk {
         device: DeviceId,

@@ -19,8 +19,6 @@ use sds_store::io::{DiskDone, DiskError};
 use sds_store::pack::PackDone;
 use sds_stripes::Encoded;
 
-use crate::action::CommandId;
-
 /// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -69,6 +67,10 @@ pub struct ClientOpen {
     /// This server's wall clock: seconds since 1970. Only for the ticket's times, and only until [`Event::ManagerTime`].
     pub now_s: u64,
 }
+
+/// Names a command to the metadata manager, unique in the life of the process. A repeated one has a new number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandId(pub u64);
 
 /// Why a command has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

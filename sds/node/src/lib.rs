@@ -4,14 +4,15 @@
 //! to be done ([`Action`]); it has no clock, no randomness, no threads and does no I/O.
 //!
 //! ```text
-//!                 map deltas, answers to commands                     Command, heartbeat()
-//!                         ▼                                                  ▲
-//!  clients ──open,──▶ ┌───────────────────────── Node ────────────────────────────┐ ──▶ replies
-//!           requests  │ map   clients   groups (replicas)   peers, leases, credits │
-//!  peers ───frames──▶ │ fences   drops   devices (formatters, openers, stores)     │ ──▶ frames to peers
-//!                     └─────────────────────────────────────────────────────────────┘
-//!                         ▲ completions                                      ▼ disk operations
+//!   node/       Node: events in, actions out. It alone calls the tasks and the reports
+//!   reports/    heartbeats, metrics, and the figures that they gather
+//!   tasks/      commands, credit, fences, drops, tidying, coding and so on
+//!   state       the owners together, and the rules that concern several of them
+//!   devices/  groups/  peers/  clients/  volumes/      the owners, with private fields
+//!   process     the time, the registration and the cluster map
 //! ```
+//!
+//! Each floor imports only from those below it.
 //!
 //! The life of a process: open the devices that are known, register them, wait for a map at least as new as the
 //! registration, then let the replicas act. Before that point no replica exists, so nothing of an older order can be
@@ -22,77 +23,35 @@
 //! - all replicas of one step see one map; a replica exists only for a device that this process has open and presented;
 //! - every queue has a bound in [`limits`].
 
-pub mod limits;
-mod orphans;
-
 mod action;
-mod capacity;
 mod clients;
-mod commands;
-mod comparisons;
-mod configs;
-mod deadlines;
+mod counters;
 mod devices;
-mod discards;
-mod disk_meter;
-mod disk_queue;
-mod doubts;
-mod drops;
-mod erasure;
 mod event;
-mod fast_reads;
-mod fences;
-mod formats;
-mod gains;
 mod groups;
-mod growth;
-mod journals;
-mod latencies;
-mod layer_use;
-mod loading;
-mod lost_blocks;
+pub mod limits;
 mod map_store;
-mod memory;
-mod merge_room;
-mod new_disks;
 mod node;
-mod opening;
-mod outbox;
 mod peers;
-mod probes;
-mod read_grants;
-mod recollection;
-mod rehearsal;
-mod replica_steps;
-mod replies;
-mod report;
-mod requests;
-mod returning;
-mod rights;
-mod round_trips;
-mod settled;
-mod shares;
-mod short_steps;
-mod slices;
-mod stall;
-mod stores;
-mod stripes;
-mod throttle;
-mod transport;
-mod trees;
-mod turn;
+mod process;
+mod reports;
+mod state;
+mod tasks;
+mod volumes;
+mod work;
 
-pub use action::{Action, CommandId, Notice, Severity};
-pub use disk_meter::DiskHistogram;
-pub use erasure::EraseOrder;
-pub use event::{ClientOpen, CommandFailure, Event, KnownDevice, Settings};
-pub use loading::recovered;
+pub use action::{Action, DiskToErase, Notice, Severity};
+pub use clients::transport::ClientBind;
+pub use counters::{OperationKind, OperationStats, latency_bounds_ns};
+pub use devices::disk_meter::DiskHistogram;
+pub use devices::loading::recovered;
+pub use devices::memory::MemoryLimits;
+pub use devices::new_disks::NewDisk;
+pub use devices::opening::OpeningTask;
+pub use devices::reports::DeviceStats;
+pub use event::{ClientOpen, CommandFailure, CommandId, Event, KnownDevice, Settings};
+pub use limits::WorkLimits;
 pub use map_store::{MapAction, MapEvent, MapStore};
-pub use memory::MemoryLimits;
-pub use new_disks::NewDisk;
 pub use node::Node;
-pub use opening::OpeningTask;
-pub use report::{DeviceStats, OperationKind, OperationStats, Stats, latency_bounds_ns};
+pub use reports::stats::Stats;
 pub use sds_stripes::{EncodeTask, Encoded};
-pub use slices::WorkLimits;
-pub use transport::ClientBind;

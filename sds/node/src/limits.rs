@@ -1,5 +1,9 @@
 //! Bounds of everything that a server keeps, each with its reason.
 
+use sds_replica::limits::PAGE_LAYERS;
+use sds_store::limits::{DIRTY_PAGES_MAX, SLICE_LAYERS};
+use sds_stripes::limits::SAVED_BLOCKS_MIN;
+
 /// Connections of clients: a large host has four for each pool that it uses. A thousand such hosts with two pools are a large system.
 pub const CLIENTS_MAX: usize = 8192;
 /// Volumes open on one connection. ScaleIO's limit of mappings of one client is 8,192.
@@ -14,7 +18,7 @@ pub const OPEN_TIMEOUT_MS: u64 = 2000;
 pub const TICKET_SKEW_S: u64 = 300;
 /// How long after a warning of a refused ticket the next one is given.
 pub const TICKET_WARNING_MS: u64 = 10_000;
-/// Removed volumes that groups are asked to drop in one go, over all groups: each is an entry in the order, and a heartbeat waits for
+/// Removed volumes that groups are asked to drop in one go, over all groups: each is an entry in the log, and a heartbeat waits for
 /// no more of them than this.
 pub const DROPS_AT_ONCE: usize = 512;
 /// Of these, waiting in one group.
@@ -31,7 +35,7 @@ pub const STORE_TICK_MS: u64 = 20;
 pub const STORE_TICK_IDLE_MS: u64 = sds_replica::limits::RECHECK_IDLE_MS;
 /// How often an idle device is probed. A silent disk counts as stalled 3 s later, so it is noticed within 10 s.
 pub const PROBE_MS: u64 = 5000;
-/// How often the slow upkeep runs: shares, budgets, drops, what has expired.
+/// How often the slow upkeep runs: credit, budgets, drops, what has expired.
 pub const UPKEEP_MS: u64 = 50;
 /// After so long without an event from outside everything has run out that upkeep ends after a time ([`OPEN_TIMEOUT_MS`],
 /// [`FULL_AFTER_MS`]). It runs with the heartbeats then, which report what it finds.
@@ -70,8 +74,8 @@ pub const OPENING_TASK_SLICES: usize = 16;
 pub const STEP_LAYERS_MAX: u64 = 8192;
 /// How long there must be no room for whole writes before a device counts as full, and room before it does no longer.
 pub const FULL_AFTER_MS: u64 = 2000;
-/// The least share of journal bytes while there is room: one whole chunk and its headers.
-pub const SHARE_JOURNAL_MIN: u64 = (1 << 20) + (64 << 10);
+/// The least credit of journal bytes while there is room: one whole chunk and its headers.
+pub const CREDIT_JOURNAL_MIN: u64 = (1 << 20) + (64 << 10);
 /// Times a layer is captured again when its bad block cannot be found by reading.
 pub const CAPTURES_MAX: u8 = 3;
 const _: () = assert!(sds_replica::limits::STATE_BYTES_MAX <= sds_store::limits::STATE_BYTES_MAX);
@@ -85,3 +89,27 @@ pub const QUIET_ASK_MS: u64 = 3000;
 pub const READ_GRANTS_WANTED_MS: u64 = 10_000;
 /// Fast reads that one device has in hand. More go to the replicas, which have limits of their own.
 pub const FAST_READS_MAX: usize = 1024;
+
+/// How much is done at once. Tests make these tiny, so that little data takes the paths of much data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkLimits {
+    /// See [`sds_store::store::Options::slice_layers`].
+    pub slice_layers: u64,
+    /// See [`sds_store::store::Options::dirty_pages_max`].
+    pub dirty_pages_max: usize,
+    /// See [`sds_replica::Background::page_layers`].
+    pub page_layers: usize,
+    /// The blocks that the encoding of a layer must save, over all its copies.
+    pub saved_blocks_min: usize,
+}
+
+impl Default for WorkLimits {
+    fn default() -> Self {
+        Self {
+            slice_layers: SLICE_LAYERS,
+            dirty_pages_max: DIRTY_PAGES_MAX,
+            page_layers: PAGE_LAYERS,
+            saved_blocks_min: SAVED_BLOCKS_MIN,
+        }
+    }
+}

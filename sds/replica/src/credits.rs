@@ -1,11 +1,11 @@
 //! Credits: space is granted before anything is accepted (I24).
 //!
 //! A device lets each primary's device have so much under way to it: allocation units and journal bytes that are sent and
-//! still not durable there. The server around the replicas computes the shares from its stores' free space (granted plus own
+//! still not durable there. The server around the replicas computes the credit from its stores' free space (granted plus own
 //! at most free minus reserve) and sets them here; replicas carry them to primaries with every acknowledgement, and
 //! primaries keep account of what is under way, over all groups of a pair of devices.
 //!
-//! Writes to thick volumes use a share of their own, which lasts when the share for the others is used up (I44).
+//! Writes to thick volumes use credit of their own, which lasts when the credit for the others is used up (I44).
 //!
 //! Writes that find too little wait in the account's queue, oldest first (`credit_queue`).
 //!
@@ -44,7 +44,7 @@ pub(crate) fn merge_cost(units: u8) -> CreditGrant {
     CreditGrant { aus: units.into(), ..write_cost(None) }
 }
 
-/// The credit that must be free before a client's change is ordered. A unit of each share is left to merges of layers, which make
+/// The credit that must be free before a client's change is ordered. A unit of each grant is left to merges of layers, which make
 /// room (`tidy`).
 pub(crate) fn credit_needed(blocks: Option<BlockRange>) -> CreditGrant {
     let cost = write_cost(blocks);
@@ -56,7 +56,7 @@ pub(crate) fn credit_needed(blocks: Option<BlockRange>) -> CreditGrant {
 pub enum CreditCheck {
     /// Yes.
     Enough,
-    /// Not before something under way is done or the share grows.
+    /// Not before something under way is done or the credit grows.
     Wait,
     /// The device is out of allocation units, and nothing is under way to wait for.
     NoSpace,
@@ -152,7 +152,7 @@ pub struct Credits {
     /// (primary device here, member device) -> what the member lets it have under way.
     accounts: BTreeMap<(DeviceId, DeviceId), Account>,
     /// (member device here, primary device) -> what it lets that one have under way.
-    shares: BTreeMap<(DeviceId, DeviceId), CreditGrant>,
+    given: BTreeMap<(DeviceId, DeviceId), CreditGrant>,
     /// What the saved state of each group on a device here may take, where that is less than [`STATE_BYTES_MAX`].
     states: BTreeMap<DeviceId, usize>,
     /// Accounts that have waiters, and may have more room than when those looked.
@@ -174,23 +174,23 @@ impl Credits {
         self.thick.contains(&(layer.chunk.vtree, layer.snap_seq))
     }
 
-    /// The cost of a write to this layer, in the share that pays for it.
+    /// The cost of a write to this layer, in the credit that pays for it.
     pub(crate) fn charge(&self, layer: LayerKey, cost: CreditGrant) -> CreditGrant {
         if self.is_thick(layer) { CreditGrant { aus: 0, thick_aus: cost.aus, ..cost } } else { cost }
     }
 
     /// Set by the server: what `granter`, a device of this server, lets `primary` have under way. Also for primaries of
     /// this server, the granter itself included.
-    pub fn set_share(&mut self, granter: DeviceId, primary: DeviceId, share: CreditGrant) {
-        self.shares.insert((granter, primary), share);
+    pub fn set_credit(&mut self, granter: DeviceId, primary: DeviceId, credit: CreditGrant) {
+        self.given.insert((granter, primary), credit);
         if granter == primary {
-            self.granted(primary, granter, share);
+            self.granted(primary, granter, credit);
         }
     }
 
     /// What a primary is sent.
-    pub fn share(&self, granter: DeviceId, primary: DeviceId) -> CreditGrant {
-        self.shares.get(&(granter, primary)).copied().unwrap_or_default()
+    pub fn given(&self, granter: DeviceId, primary: DeviceId) -> CreditGrant {
+        self.given.get(&(granter, primary)).copied().unwrap_or_default()
     }
 
     /// Set by the server: how many bytes the saved state of each group on a device of this server may take.

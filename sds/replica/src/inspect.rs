@@ -13,6 +13,11 @@ use crate::resync::Resync;
 use crate::role::Role;
 
 impl Replica {
+    /// The slots of its pool's budget that it holds.
+    pub fn slots(&self) -> u32 {
+        self.resyncs().map(|(_, resync)| resync.slots()).sum::<u32>() + u32::from(self.check_has_slot())
+    }
+
     pub fn role(&self) -> Role {
         self.role
     }

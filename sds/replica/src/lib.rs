@@ -8,7 +8,7 @@
 //! What the server around it does: carries messages and store requests, one `step` at a time; delivers the completions of
 //! the store in any order; calls `step` with [`Event::Tick`] at [`Replica::deadline`]; keeps one [`Context`] for all
 //! replicas of the process, in which it asks other servers for leases ([`Leases::ask`], [`Leases::receive`]) and sets
-//! shares of space ([`Credits::set_share`]); gives [`Event::Credit`] to the replicas that [`Credits::pop_woken`] names.
+//! credit for space ([`Credits::set_credit`]); gives [`Event::Credit`] to the replicas that [`Credits::pop_woken`] names.
 //!
 //! ```text
 //! Replica::new(identity: Identity, recovered: Option<Recovered>, context: &mut Context) -> Replica

@@ -266,7 +266,7 @@ impl Replica {
         self.follower.term = Some(ask.term);
         // From this answer on, grants to that server cover this group.
         cx.context.leases.follow(self.me.pg, location.server, ask.incarnation);
-        let tail = Tail { grant: cx.context.credits.share(self.me.device, ask.from), ..self.tail() };
+        let tail = Tail { grant: cx.context.credits.given(self.me.device, ask.from), ..self.tail() };
         assert_eq!(self.log.durable(), tail.last, "I8: a settled log is durable");
         self.send(cx, ask.from, ask.term, PeerBody::Tail { ask: ask.ask, tail });
     }
@@ -573,7 +573,7 @@ impl Replica {
             return;
         }
         stream.last_sent = Some(news);
-        let grant = cx.context.credits.share(self.me.device, primary);
+        let grant = cx.context.credits.given(self.me.device, primary);
         let body = PeerBody::Durable { stream: stream.id, through: news.0, operations: news.1, grant };
         self.send(cx, primary, self.promised, body);
     }

@@ -292,7 +292,7 @@ impl Replica {
         | EntryBody::Merge { target: layer, .. }
         | EntryBody::Encode { layer, .. } = entry.body
         {
-            // Others live off the share of the journal that is kept for them.
+            // Others live off the part of the journal that is kept for them.
             let (own, cost) = (self.me.device, cx.context.credits.charge(layer, cost(&entry)));
             for index in 0..self.lead().members.len() {
                 let device = self.lead().members.as_slice()[index].0;

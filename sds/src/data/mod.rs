@@ -311,7 +311,7 @@ impl EventLoop {
         match action {
             Action::OpenDevice { device, path } => self.disks.open(device, path, shared.node.borrow().new_disk(device)),
             Action::CloseDevice { device } => self.disks.close(device),
-            Action::EraseDevice { order, path } => self.disks.erase(order, path),
+            Action::EraseDevice { disk, path } => self.disks.erase(disk, path),
             Action::Disk { device, requests } => self.disks.queue(device, requests),
             Action::Pack { device, task } => {
                 let task = move || Event::Packed { device, done: Box::new(task.run()) };

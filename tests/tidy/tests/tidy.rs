@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use tidy::manifest::Workspace;
 use tidy::modules::{Source, sources};
 use tidy::rules::{
-    code, configuration, features, floors, layers, layout, links, manual, members, metrics, purity, readme, release,
-    store_floors, text, unsafety,
+    code, configuration, features, floors, layers, layout, links, manual, members, metrics, owners, purity, readme,
+    release, text, unsafety,
 };
 use tidy::tree::Tree;
 use tidy::violation::Violation;
@@ -62,7 +62,12 @@ mod tree_keeps_its_rules {
 
     #[test]
     fn the_store_imports_only_downwards_and_its_tasks_do_not_know_each_other() {
-        none(&of_sources(tree(), |sources| store_floors::imports(sources.iter().copied())));
+        none(&of_sources(tree(), |sources| owners::imports(&owners::STORE, sources.iter().copied())));
+    }
+
+    #[test]
+    fn the_data_server_imports_only_downwards_and_its_owners_and_tasks_do_not_know_each_other() {
+        none(&of_sources(tree(), |sources| owners::imports(&owners::DATA_SERVER, sources.iter().copied())));
     }
 
     #[test]
@@ -314,8 +319,24 @@ mod each_rule_can_fire {
             (owner, "use crate::log::A;\nuse crate::io::B;\n"),
             (format, "use crate::table::A;\nuse crate::layout::B;\n"),
         ]);
-        let found = of_sources(&tree, |sources| store_floors::imports(sources.iter().copied()));
+        let found = of_sources(&tree, |sources| owners::imports(&owners::STORE, sources.iter().copied()));
         fires(&found, &[(format, 1), (owner, 1), (task, 1), (task, 2)]);
+    }
+
+    #[test]
+    fn ninth_file_with_methods_of_the_data_server() {
+        let paths = Vec::from_iter((1..=9).map(|number| format!("sds/node/src/node/part{number}.rs")));
+        let modules = String::from_iter((1..=9).map(|number| format!("mod part{number};\n")));
+        let manifest = package("sds-node", "");
+        let mut files = vec![
+            ("sds/node/Cargo.toml", &*manifest),
+            ("sds/node/src/lib.rs", "mod node;\n"),
+            ("sds/node/src/node/mod.rs", &modules),
+        ];
+        files.extend(paths.iter().map(|path| (&**path, "impl Node {}\n")));
+        let found =
+            of_sources(&Tree::of(&files), |sources| owners::imports(&owners::DATA_SERVER, sources.iter().copied()));
+        assert_eq!(found.len(), 1, "{found:?}");
     }
 
     #[test]

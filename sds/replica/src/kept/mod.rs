@@ -192,6 +192,10 @@ impl Replica {
         self.lead().release = Some(release);
     }
 
+    pub(crate) fn check_has_slot(&self) -> bool {
+        self.leader.as_ref().and_then(|leader| leader.release.as_ref()).is_some_and(|release| release.check.has_slot())
+    }
+
     pub(crate) fn end_release(&mut self, cx: &mut Cx<'_>) {
         if let Some(release) = self.lead().release.take() {
             cx.budget(self.me.pg.pool).in_use -= u32::from(release.check.has_slot());

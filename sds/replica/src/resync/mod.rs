@@ -115,6 +115,11 @@ pub(crate) struct Resync {
 }
 
 impl Resync {
+    /// The slots of the budget that it holds.
+    pub(crate) fn slots(&self) -> u32 {
+        self.slots.len() as u32 + u32::from(!self.batch.is_empty())
+    }
+
     fn new(stream: u64, has: Seq, page_layers: usize) -> Self {
         Self {
             stream,
@@ -264,7 +269,7 @@ impl Replica {
     pub(crate) fn end_resync(&mut self, cx: &mut Cx<'_>, learner: DeviceId) {
         let resync = self.lead().members.get_mut(&learner).and_then(|member| member.resync.take());
         let Some(resync) = resync else { return };
-        cx.budget(self.me.pg.pool).in_use -= resync.slots.len() as u32 + u32::from(!resync.batch.is_empty());
+        cx.budget(self.me.pg.pool).in_use -= resync.slots();
         self.cancel_copy_repairs(learner, resync.stream);
         for current in resync.batch {
             let granted = self.lead().overlaps.release(current.layer.chunk, current.lock);

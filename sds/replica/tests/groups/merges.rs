@@ -89,7 +89,7 @@ fn a_merge_that_would_take_space_waits_while_the_pool_is_full() {
         let context = &mut world.nodes[primary].context;
         context.background.room = MergeRoom::of_units(aus);
         let share = CreditGrant { aus, thick_aus: 0, journal_bytes: 8 << 20 };
-        context.credits.set_share(device(primary), device(primary), share);
+        context.credits.set_credit(device(primary), device(primary), share);
         assert_eq!(layers_after(&mut world, pass), [layers; 2], "pass {pass}");
     }
 }

@@ -674,14 +674,14 @@ fn reads_do_not_put_off_the_moment_at_which_members_are_looked_at() {
 fn a_primary_that_was_told_of_too_little_room_hears_of_more() {
     let mut world = pair();
     let (primary, member) = (world.primary().unwrap(), other(&world));
-    let set_share = |world: &mut World, journal_bytes| {
+    let set_credit = |world: &mut World, journal_bytes| {
         let share = sds_api::peer::CreditGrant { aus: 64, journal_bytes, thick_aus: 0 };
-        world.nodes[member].context.credits.set_share(device(member), device(primary), share);
+        world.nodes[member].context.credits.set_credit(device(member), device(primary), share);
     };
-    set_share(&mut world, 0);
+    set_credit(&mut world, 0);
     write(&mut world, 0, 1);
     let op = world.begin(0, 0, 1, 1, true);
     assert!(!world.run(2000, |world| world.clients[0].ops[&op].result.is_some()), "it waits for room");
-    set_share(&mut world, 8 << 20);
+    set_credit(&mut world, 8 << 20);
     assert!(world.wait(0, op).is_ok(), "{}", world.state());
 }

@@ -312,6 +312,7 @@ impl Watch {
         self.server_steps += 1;
         if self.server_steps.is_multiple_of(STEPS_PER_RECOUNT) {
             data_node.open_stores().for_each(|(_, store)| store.check_invariants());
+            data_node.check_invariants();
         }
         if let Some(excess) = data_node.excess_work() {
             return self.fail(now, format!("I45: {excess}"));

@@ -1,7 +1,7 @@
 //! The erasure of a removed disk, as `sds/src/erase.rs` does it: in pieces, and the first page last.
 
 use mdm_api::erasure::ErasureProgress;
-use sds_node::EraseOrder;
+use sds_node::DiskToErase;
 
 use crate::clock::{MS, Time};
 use crate::core::Core;
@@ -12,13 +12,13 @@ const PIECES: u64 = 8;
 pub const PIECE_TIME: Time = 100 * MS;
 
 pub struct Erasure {
-    pub order: EraseOrder,
+    pub target: DiskToErase,
     next_page: u64,
 }
 
 impl Erasure {
-    pub fn new(order: EraseOrder) -> Self {
-        Self { order, next_page: 1 }
+    pub fn new(target: DiskToErase) -> Self {
+        Self { target, next_page: 1 }
     }
 
     /// Zeroes the next piece, unless the disk is silent or still works for the closed device.
@@ -26,10 +26,10 @@ impl Erasure {
         if disk.is_busy() || disk.condition.hangs || disk.condition.silent_until > core.now {
             return ErasureProgress::Zeroed((self.next_page - 1) * PAGE);
         }
-        if self.next_page == 1 && !disk.first_page().is_ok_and(|page| self.order.is_for(&page)) {
+        if self.next_page == 1 && !disk.first_page().is_ok_and(|page| self.target.is_for(&page)) {
             return ErasureProgress::Failed;
         }
-        let device = self.order.device;
+        let device = self.target.device;
         if let Some(pg) = core.watch.group_on(device) {
             core.watch
                 .fail(core.now, format!("I46: device {device} is erased, although {pg} has a copy or a shard on it"));

@@ -497,7 +497,7 @@ impl SdsHost {
     fn erase_piece(&mut self, core: &mut Core, at: usize) {
         let slot = &mut self.slots[at];
         let Some(erasure) = &mut slot.erasure else { return };
-        let (device, progress) = (erasure.order.device, erasure.step(core, &mut slot.disk));
+        let (device, progress) = (erasure.target.device, erasure.step(core, &mut slot.disk));
         if matches!(progress, ErasureProgress::Zeroed(_)) {
             core.later(self.node, erasure::PIECE_TIME, Input::Erase(at));
         } else {
@@ -615,13 +615,13 @@ impl SdsHost {
                     events.extend(self.labels().into_iter().chain([opened]));
                 }
                 Action::CloseDevice { device } => self.close(device),
-                Action::EraseDevice { order, path } => {
+                Action::EraseDevice { disk, path } => {
                     match self.slots.iter().position(|slot| slot.path == path && slot.open.is_none()) {
                         Some(at) => {
-                            self.slots[at].erasure = Some(Erasure::new(order));
+                            self.slots[at].erasure = Some(Erasure::new(disk));
                             core.later(self.node, erasure::PIECE_TIME, Input::Erase(at));
                         }
-                        None => events.push(Event::Erasure { device: order.device, progress: ErasureProgress::Failed }),
+                        None => events.push(Event::Erasure { device: disk.device, progress: ErasureProgress::Failed }),
                     }
                 }
                 Action::Disk { device, requests } => self.submit(core, device, requests),
@@ -707,7 +707,7 @@ impl SdsHost {
     }
 
     fn close(&mut self, device: DeviceId) {
-        let is_erased = |slot: &Slot| slot.erasure.as_ref().is_some_and(|erasure| erasure.order.device == device);
+        let is_erased = |slot: &Slot| slot.erasure.as_ref().is_some_and(|erasure| erasure.target.device == device);
         for slot in self.slots.iter_mut().filter(|slot| slot.open == Some(device) || is_erased(slot)) {
             slot.forget();
         }

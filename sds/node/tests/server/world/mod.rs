@@ -75,7 +75,7 @@ pub struct World {
     pub opened: BTreeMap<SdsId, Result<u32, String>>,
     pub refusals: Vec<(DeviceId, String)>,
     /// The disks that servers have begun to erase.
-    pub erasures: Vec<sds_node::EraseOrder>,
+    pub erasures: Vec<sds_node::DiskToErase>,
     /// Servers that were to fall silent.
     pub silent: Vec<SdsId>,
     /// The metadata manager answers nobody.
@@ -478,7 +478,7 @@ impl World {
                 self.replies.insert((id, reply.tag), reply.result);
             }
             Action::Stop { reason } => self.servers.get_mut(&id).unwrap().stopped = Some(reason),
-            Action::EraseDevice { order, .. } => self.erasures.push(order),
+            Action::EraseDevice { disk, .. } => self.erasures.push(disk),
             Action::FallSilent { .. } => self.silent.push(id),
             Action::CloseDevice { .. } | Action::FollowAnew | Action::Recollect(_) | Action::Notice(_) => {}
             Action::CloseClient { text, .. } => panic!("a client's connection was closed: {text}"),

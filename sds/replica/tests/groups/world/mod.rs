@@ -196,7 +196,7 @@ pub struct World {
 fn context(node: usize, incarnation: ProcessIncarnation, now: Nanos, options: Options) -> Context {
     let mut credits = Credits::default();
     for primary in 0..options.nodes {
-        credits.set_share(
+        credits.set_credit(
             device(node),
             device(primary),
             CreditGrant { aus: 64, journal_bytes: options.journal_share, thick_aus: 0 },
