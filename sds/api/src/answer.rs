@@ -88,7 +88,7 @@ pub enum Answer {
     /// To `Checksums`: each block with its checksum, unless that is lost.
     Checksums(Vec<(u16, u32)>),
     /// To `Capture` and `Salvage`: the content; a layer without anything has the version (0, 0). If a block of it is bad the request
-    /// fails as [`StoreError::BadBlock`]: a copy is whole or not made; `Read` tells which block.
+    /// fails as [`StoreError::BadBlocks`]: a copy is whole or not made.
     Captured(LayerContent),
     /// The same for a coded layer.
     Coded(Box<CodedLayer>),
@@ -132,9 +132,9 @@ pub enum StoreError {
     /// `Repair`: the block is in a stripe. All copies must have the same cold blocks, so only an entry can make it plain (I23).
     #[error("the block is in a stripe")]
     Coded,
-    /// The bytes on the medium are bad: unreadable, or not what their checksum says.
-    #[error("the block on the medium is bad")]
-    BadBlock,
+    /// `ReadEntry`: its bytes on the medium are unreadable, or not what their checksums say.
+    #[error("the entry on the medium is bad")]
+    BadEntry,
     /// These blocks have no good copy on this device.
     #[error("{} blocks on the medium are bad", blocks.count())]
     BadBlocks {

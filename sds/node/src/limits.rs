@@ -76,8 +76,6 @@ pub const STEP_LAYERS_MAX: u64 = 8192;
 pub const FULL_AFTER_MS: u64 = 2000;
 /// The least credit of journal bytes while there is room: one whole chunk and its headers.
 pub const CREDIT_JOURNAL_MIN: u64 = (1 << 20) + (64 << 10);
-/// Times a layer is captured again when its bad block cannot be found by reading.
-pub const CAPTURES_MAX: u8 = 3;
 const _: () = assert!(sds_replica::limits::STATE_BYTES_MAX <= sds_store::limits::STATE_BYTES_MAX);
 /// A peer that has not been reached this long after it was wanted is reported as unreachable.
 pub const UNREACHABLE_MS: u64 = 300;

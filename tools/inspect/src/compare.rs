@@ -46,7 +46,7 @@ pub fn capture(store: &mut OfflineStore, layer: LayerKey) -> anyhow::Result<Laye
 /// All of one layer of the device at `path`; or which of its blocks are bad, and how.
 fn copy(store: &mut OfflineStore, path: &Path, layer: LayerKey) -> anyhow::Result<Result<LayerContent, String>> {
     match capture(store, layer) {
-        Err(error) if error.downcast_ref() == Some(&StoreError::BadBlock) => {
+        Err(error) if matches!(error.downcast_ref(), Some(StoreError::BadBlocks { .. })) => {
             let blocks = bad_blocks(store, layer)?;
             Ok(Err(format!("bad on {}: {blocks}", path.display())))
         }

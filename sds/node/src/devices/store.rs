@@ -13,7 +13,6 @@ use mdm_api::ids::PgId;
 use mdm_api::space::Use;
 use sds_api::answer::{Answer, Piece, PieceContent, StoreError, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
-use sds_api::blockmap::BlockMap;
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
 use sds_api::id_table::IdTable;
@@ -29,7 +28,6 @@ use sds_store::pack::PackDone;
 use sds_store::store::Store;
 
 use super::room::{allows, merge_room};
-use crate::limits::CAPTURES_MAX;
 use crate::work::Outcome;
 
 /// Who has asked the store.
@@ -76,18 +74,6 @@ enum Kept {
     Read {
         layer: LayerKey,
         blocks: BlockRange,
-    },
-    Capture {
-        layer: LayerKey,
-        tries: u8,
-    },
-    Salvage {
-        layer: LayerKey,
-    },
-    /// Which block of a layer kept it from being captured?
-    BadBlocks {
-        layer: LayerKey,
-        tries: u8,
     },
 }
 
@@ -481,12 +467,10 @@ impl OpenStore {
             Request::Append { entries } => {
                 let Err(error) = self.append(now, pg, token, entries) else { return };
                 let kept = Kept::Journaled { request: Box::new(request), is_last: true };
-                return self.answer_replica(now, (pg, token), kept, Err(error), out);
+                return self.answer_replica((pg, token), kept, Err(error), out);
             }
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, std::mem::take(layers), out),
             &mut Request::Read { layer, blocks } => Kept::Read { layer, blocks },
-            &mut Request::Capture { layer } => Kept::Capture { layer, tries: 1 },
-            &mut Request::Salvage { layer } => Kept::Salvage { layer },
             other if is_journaled(other) => Kept::Journaled { request: Box::new(other.clone()), is_last: true },
             _ => Kept::Nothing,
         };
@@ -600,12 +584,8 @@ impl OpenStore {
 
     fn answered(&mut self, now: Nanos, asker: Asker, result: StoreResult, out: &mut Vec<Outcome>) {
         match (asker, result) {
-            (Asker::Replica { pg, token, request }, result) => {
-                self.answer_replica(now, (pg, token), request, result, out)
-            }
-            (Asker::Append { pg, token, .. }, result) => {
-                self.answer_replica(now, (pg, token), Kept::Nothing, result, out)
-            }
+            (Asker::Replica { pg, token, request }, result) => self.answer_replica((pg, token), request, result, out),
+            (Asker::Append { pg, token, .. }, result) => self.answer_replica((pg, token), Kept::Nothing, result, out),
             (Asker::Stripes { pg, ask }, result) => out.push(Outcome::Stripes { pg, ask, result }),
             (Asker::Loading { pg, seq }, result) => out.push(Outcome::Entry { pg, seq, result }),
             (Asker::Forget { pg }, Ok(_)) => self.forgotten(now, pg, out),
@@ -621,15 +601,12 @@ impl OpenStore {
 
     fn answer_replica(
         &mut self,
-        now: Nanos,
         (pg, token): (PgId, Token),
         request: Kept,
         result: StoreResult,
         out: &mut Vec<Outcome>,
     ) {
         let is_coded = |piece: &Piece| matches!(piece.content, PieceContent::Coded { .. });
-        let again = |request| Asker::Replica { pg, token, request };
-        let bad = |layer, blocks| Outcome::Replica { pg, token, result: Err(StoreError::BadBlocks { layer, blocks }) };
         match (request, result) {
             // Nothing happened: it waits, in its place, until there is room.
             (
@@ -641,22 +618,6 @@ impl OpenStore {
             (Kept::Journaled { .. }, Err(StoreError::NotFound)) => {}
             (Kept::Read { layer, blocks }, Ok(Answer::Read(pieces))) if pieces.iter().any(is_coded) => {
                 out.push(Outcome::Coded { pg, token, layer, blocks, pieces });
-            }
-            (Kept::Capture { layer, tries }, Err(StoreError::BadBlock)) => {
-                let request = Request::Read { layer, blocks: BlockRange::WHOLE };
-                self.ask(now, again(Kept::BadBlocks { layer, tries }), request, out);
-            }
-            (Kept::Salvage { layer }, Err(StoreError::BadBlock)) => out.push(bad(layer, BlockMap::ALL)),
-            (Kept::BadBlocks { layer, tries }, Ok(Answer::Read(pieces))) => {
-                let is_bad =
-                    |piece: &&Piece| matches!(piece.content, PieceContent::Bad { layer: of, .. } if of == layer);
-                let blocks: BlockMap = pieces.iter().filter(is_bad).flat_map(|piece| piece.blocks.iter()).collect();
-                if blocks.is_empty() && tries < CAPTURES_MAX {
-                    self.ask(now, again(Kept::Capture { layer, tries: tries + 1 }), Request::Capture { layer }, out);
-                } else {
-                    // If it reads well and cannot be captured, all of it is in doubt, and the peer's copy may take its place.
-                    out.push(bad(layer, if blocks.is_empty() { BlockMap::ALL } else { blocks }));
-                }
             }
             (_, Err(error @ (StoreError::OutOfOrder | StoreError::Committed | StoreError::Malformed))) => {
                 self.disagree(error, out);

@@ -5,6 +5,7 @@ use mdm_api::epoch::{Seq, Term, Version};
 use mdm_api::ids::{DeviceId, SystemId};
 use sds_api::answer::{Answer, Piece, PieceContent, StoreError};
 use sds_api::block::BlockRange;
+use sds_api::blockmap::BlockMap;
 use sds_api::checksum::{block_checksums, crc32c};
 use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request};
@@ -63,7 +64,8 @@ fn rot_at_rest_fails_that_block_alone_and_repair_brings_it_back() {
     let repair = |checksum, data| Request::Repair { layer: layer(1, 0, 0), block, checksum, data };
     let other = data(&[99]);
     assert_eq!(machine.call(repair(crc32c(&other), other)), Err(StoreError::Changed));
-    assert_eq!(machine.call(Request::Capture { layer: layer(1, 0, 0) }), Err(StoreError::BadBlock));
+    let named = StoreError::BadBlocks { layer: layer(1, 0, 0), blocks: BlockMap::from_iter([block]) };
+    assert_eq!(machine.call(Request::Capture { layer: layer(1, 0, 0) }), Err(named));
     assert_eq!(machine.call(repair(crc32c(&good), good)), Ok(Answer::Done));
     machine.call(Request::Checkpoint).unwrap();
     let pieces = read(&mut machine);

@@ -502,8 +502,12 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
         Purpose::OldPlaces(_) => return state.hand_on(Due::OldPlacesRead(pieces)),
         _ => {}
     }
-    let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
-    let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
+    let bad_pieces = || pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
+    let bad: u64 = bad_pieces().map(|piece| u64::from(piece.blocks.count())).sum();
+    let bad_blocks = || StoreError::BadBlocks {
+        layer: job.layer,
+        blocks: bad_pieces().flat_map(|piece| piece.blocks.iter()).collect(),
+    };
     state.counters.bad_blocks += bad;
     if bad > 0 {
         state.note_bad_pieces(&pieces);
@@ -528,8 +532,9 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
             return state.hand_on(Due::Captured(content));
         }
         Purpose::Read => Ok(Answer::Read(pieces)),
-        Purpose::Capture { salvages: true, .. } if pieces.iter().any(is_out_of_reach) => Err(StoreError::BadBlock),
-        Purpose::Capture { salvages: false, .. } | Purpose::Entry { .. } if bad > 0 => Err(StoreError::BadBlock),
+        Purpose::Capture { salvages: true, .. } if pieces.iter().any(is_out_of_reach) => Err(bad_blocks()),
+        Purpose::Capture { salvages: false, .. } if bad > 0 => Err(bad_blocks()),
+        Purpose::Entry { .. } if bad > 0 => Err(StoreError::BadEntry),
         Purpose::Capture { version, zeroed, .. } => Ok(captured(version, zeroed, is_packed, pieces)),
         Purpose::Checksums
         | Purpose::Digest { .. }
