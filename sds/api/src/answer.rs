@@ -143,6 +143,14 @@ pub enum StoreError {
         /// Not empty. A `Read` may have met more of them in other layers.
         blocks: BlockMap,
     },
+    /// From the server: the shards of a layer's stripe do not give these blocks. All copies of the group read the same shards.
+    #[error("{} blocks of a stripe are lost", blocks.count())]
+    LostStripe {
+        /// The layer that has the stripe.
+        layer: LayerKey,
+        /// Not empty.
+        blocks: BlockMap,
+    },
     /// From the server: too many holders of a stripe are away (F36). They may return.
     #[error("too many shards are out of reach")]
     Unavailable,

@@ -322,7 +322,7 @@ pub enum PeerBody {
         history: Vec<TermStart>,
     },
     /// To a copy that is not in sync: "Give me these blocks, however old." The answer is [`PeerBody::Blocks`].
-    FetchSpare {
+    FetchStale {
         /// Number of the question.
         request: u64,
         /// Which layer.

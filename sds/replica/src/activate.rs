@@ -22,6 +22,7 @@ impl Replica {
         self.become_role(Role::Activating(ActivationStep::PersistPromise));
         self.follower.unfollow();
         self.leader = Some(Leader::new(term, self.log.last().seq));
+        self.bad.start_over();
         self.inherit_in_flight();
         if mutants::is_on(Mutant::ForgetRequestsAtFailOver) {
             self.sessions = crate::dedup::Sessions::default();

@@ -79,13 +79,18 @@ pub enum Urgency {
     LastCopy,
 }
 
+/// One copy that is under way. Its holder must pass it to [`ResyncBudget::give_back`].
+#[must_use]
+#[derive(Debug)]
+pub struct Slot(());
+
 /// What resync may take at this moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResyncBudget {
     /// Copies that may be under way at once. A batch of small layers counts as one.
     pub slots: u32,
     /// Copies under way; there may be more than slots where those became fewer.
-    pub in_use: u32,
+    in_use: u32,
     /// Copies may begin; those under way go on in any case.
     pub is_open: bool,
     /// Copies that are less urgent do not begin.
@@ -108,6 +113,24 @@ impl ResyncBudget {
         self.waited[urgency as usize] = Some(now);
         let comes_first = |at: &Option<Nanos>| at.is_some_and(|at| now.ms_since(at) < PRECEDENCE_MS);
         self.has_slot() && !self.waited[urgency as usize + 1..].iter().any(comes_first)
+    }
+
+    /// A slot, if [`Self::allows`] holds.
+    pub fn take(&mut self, urgency: Urgency, now: Nanos) -> Option<Slot> {
+        self.allows(urgency, now).then(|| {
+            self.in_use += 1;
+            Slot(())
+        })
+    }
+
+    /// The copy has ended.
+    pub fn give_back(&mut self, _: Slot) {
+        self.in_use -= 1;
+    }
+
+    /// The slots that are taken.
+    pub fn in_use(&self) -> u32 {
+        self.in_use
     }
 
     /// True if one more may be under way.

@@ -111,11 +111,11 @@ impl Replica {
             }
             Work::InstallCoded { layer, copy } => self.install_coded(layer, copy),
             Work::Remove { layers } => {
-                layers.iter().for_each(|layer| self.layer_replaced(*layer, None));
+                layers.iter().for_each(|layer| self.bad.layer_replaced(*layer, None));
                 Request::RemoveLayers { pg, layers }
             }
             Work::Complete => {
-                let is_fresh = stream.began_empty && self.lost.count() == 0;
+                let is_fresh = stream.began_empty && self.lost_blocks() == 0;
                 self.fresh_copy = is_fresh.then_some((self.me.device, self.now));
                 self.trust.all_copied();
                 self.follower.unread.clear();
@@ -148,12 +148,12 @@ impl Replica {
     }
 
     fn install(&mut self, layer: LayerKey, copy: LayerContent) -> Request {
-        self.layer_replaced(layer, Some(&copy));
+        self.bad.layer_replaced(layer, Some(&copy));
         Request::Install { pg: self.me.pg, layer, content: copy }
     }
 
     fn install_coded(&mut self, layer: LayerKey, copy: Box<CodedLayer>) -> Request {
-        self.layer_replaced(layer, Some(&copy.plain));
+        self.bad.layer_replaced(layer, Some(&copy.plain));
         Request::InstallCoded { pg: self.me.pg, layer, content: copy }
     }
 

@@ -90,7 +90,7 @@ impl Replica {
     /// True if nothing is in progress but ordered writes. Then nobody claims blocks either.
     pub(crate) fn is_steady_now(&self, path: FastWrites) -> bool {
         let Some(leader) = &self.leader else {
-            let is_sound = self.trust.is_whole() && self.found.is_empty() && self.lost_blocks() == 0;
+            let is_sound = self.trust.is_whole() && self.bad.is_empty();
             return self.role == Role::Secondary && is_sound && self.follower.only_takes_entries();
         };
         let has_target = self.config.as_ref().is_some_and(|config| config.transfer_target.is_some());
@@ -101,10 +101,7 @@ impl Replica {
             && path.requires(Condition::NoRequests, leader.requests.is_empty() && leader.credit_wait.is_none())
             && path.requires(Condition::NoFences, leader.fences.is_empty())
             && path.requires(Condition::NoDrops, leader.drops.is_empty())
-            && path.requires(
-                Condition::NoRepairs,
-                leader.repairs.is_empty() && self.found.is_empty() && self.lost_blocks() == 0 && !self.is_releasing(),
-            )
+            && path.requires(Condition::NoRepairs, self.bad.is_empty() && !self.is_releasing())
             && path.requires(Condition::NoTidying, leader.tidying.is_none())
             && path.requires(Condition::NoComparison, leader.comparison.is_none())
             && path.requires(Condition::NoTransfer, leader.transfer == TransferState::Idle && !has_target)

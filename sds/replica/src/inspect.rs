@@ -95,7 +95,7 @@ impl Replica {
 
     /// Blocks of which no in-sync copy is good, as far as is known (F16).
     pub fn lost_blocks(&self) -> usize {
-        self.lost.count()
+        self.bad.lost_count()
     }
 
     /// Sessions of which it knows what was ordered (I16).

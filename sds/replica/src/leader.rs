@@ -23,7 +23,6 @@ use crate::kept::Release;
 use crate::limits::{BATCH_BYTES, COMMIT_HEARTBEAT_MS, COPY_STANDS_STILL_MS, LEARNER_PROBE_MS, WINDOW_BYTES};
 use crate::overlap::Overlaps;
 use crate::primary::Request;
-use crate::repair::Repair;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::resync::Resync;
 use crate::resync::patch::Dirty;
@@ -220,7 +219,6 @@ pub(crate) struct Leader {
     pub(crate) replies: SmallMap<(Seq, ClientRef), 2>,
     pub(crate) fences: Vec<PendingFence>,
     pub(crate) drops: VecDeque<LayerSet>,
-    pub(crate) repairs: BTreeMap<u64, Repair>,
     pub(crate) transfer: TransferState,
     /// The pass over the group's layers that is under way.
     pub(crate) tidying: Option<Box<Tidying>>,
@@ -263,7 +261,6 @@ impl Leader {
             replies: SmallMap::default(),
             fences: Vec::new(),
             drops: VecDeque::new(),
-            repairs: BTreeMap::new(),
             transfer: TransferState::Idle,
             tidying: None,
             tidied: History::new(),
@@ -305,9 +302,9 @@ impl Replica {
         let Some(leader) = self.leader.as_mut().filter(|leader| leader.term == message.term) else { return };
         let current = self.peers.get(&from).is_some_and(|peer| peer.has_sent(&message));
         let Some(member) = leader.members.get_mut(&from).filter(|_| current) else {
-            return match &message.body {
-                PeerBody::Tail { tail, .. } if current => self.on_kept_tail(from, tail),
-                PeerBody::Blocks { request, content } => self.on_spare_blocks(cx, *request, content.as_ref()),
+            return match message.body {
+                PeerBody::Tail { tail, .. } if current => self.on_kept_tail(from, &tail),
+                PeerBody::Blocks { request, content } => self.on_fetched(cx, (from, false), request, content),
                 _ => {}
             };
         };
@@ -321,7 +318,7 @@ impl Replica {
             PeerBody::ChunkVersions { stream, after, layers, last } => {
                 self.on_chunk_versions(cx, from, stream, after, &layers, last);
             }
-            PeerBody::Blocks { request, content } => self.on_fetched(cx, from, request, content),
+            PeerBody::Blocks { request, content } => self.on_fetched(cx, (from, true), request, content),
             PeerBody::Digests { ask, layers } => self.on_digests(from, ask, layers),
             PeerBody::Room { ask, room } => self.on_room(from, ask, room),
             _ => {}
@@ -557,12 +554,11 @@ impl Replica {
     pub(crate) fn is_at_ease(&self) -> bool {
         let Some(leader) = &self.leader else { return false };
         self.role == Role::Primary
-            && self.found.is_empty()
+            && !self.bad.has_work()
             && self.log.committed() == self.log.last().seq
             && leader.transfer == TransferState::Idle
             && leader.by_identity.is_empty()
             && leader.replies.is_empty()
-            && leader.repairs.is_empty()
             && leader.fences.is_empty()
             && leader.drops.is_empty()
             && leader.tidying.is_none()
@@ -595,7 +591,7 @@ impl Replica {
             cx.out.push(Action::Fenced { fence: fence.fence, term: None });
         }
         self.tokens.retain(|_, purpose| purpose.outlives_leader());
-        self.found.leads_no_more();
+        self.bad.start_over();
     }
 
     /// Forgets a member, with all that was kept for it.

@@ -21,13 +21,14 @@
 //!
 //! Where to read on: `role` has the picture of roles; `primary` orders, commits and reads; `secondary` follows; `activate`
 //! leads from appointment to service; `isr` says who must acknowledge; `resync` feeds learners;
-//! `repair` puts right what a read, a copy or a scrub found bad; `scrub` keeps what the store's scrub found; `trust` says what a
+//! `bad_blocks` keeps what a read, a copy or a scrub found bad, `fetch` searches a good copy, and `repair` puts it in place; `trust` says what a
 //! partial or damaged copy may do, and `doubt` saves that; `tidy` merges layers that removed snapshots have left; `comparison`
 //! finds copies that differ; `local_reads` serves reads at a secondary, under the grants of `read_grants`; `fast_writes` is the short path
-//! of a write; `kept` decides when the copy of a former member may go, and `spares` repairs from such copies.
+//! of a write; `kept` decides when the copy of a former member may go.
 
 mod action;
 mod activate;
+mod bad_blocks;
 mod budget;
 mod comparison;
 mod copies;
@@ -40,6 +41,7 @@ mod doubt;
 mod event;
 mod fast_writes;
 mod fence;
+mod fetch;
 mod inspect;
 mod isr;
 mod kept;
@@ -57,11 +59,9 @@ mod repair;
 mod replica;
 mod resync;
 mod role;
-mod scrub;
 mod secondary;
 mod settled;
 mod small_map;
-mod spares;
 mod state;
 mod tidy;
 mod tree;
@@ -73,7 +73,7 @@ use std::collections::BTreeMap;
 use mdm_api::ids::StoragePoolId;
 
 pub use action::{Action, MergeBacklog, ResyncProgress, Status};
-pub use budget::{Background, MergeBudget, ResyncBudget, Urgency};
+pub use budget::{Background, MergeBudget, ResyncBudget, Slot, Urgency};
 pub use credits::{CreditCheck, CreditWaits, Credits, cost};
 pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered};
 pub use fast_writes::{Condition, FastWrites};

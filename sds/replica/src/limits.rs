@@ -69,7 +69,7 @@ pub const SCRUB_REPAIR_TRIES_MAX: u8 = 3;
 /// How long a peer may take to hand over a good copy before the next one is asked.
 pub const FETCH_TIMEOUT_MS: u64 = 1000;
 /// The same for a copy that is not in sync. It is not asked again, so this covers a busy hard disk.
-pub const SPARE_TIMEOUT_MS: u64 = 5000;
+pub const STALE_TIMEOUT_MS: u64 = 5000;
 /// A copy that was written from nothing shows for so long that its group is intact.
 pub const FRESH_COPY_MS: u64 = 5000;
 /// When the check of a group with lost blocks is first repeated.

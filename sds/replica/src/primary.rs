@@ -24,8 +24,10 @@ use sds_api::store;
 use smallvec::SmallVec;
 
 use crate::action::Action;
+use crate::bad_blocks::Requester;
 use crate::dedup::RequestStatus;
 use crate::event::ClientRef;
+use crate::fetch::{Extent, Fetch};
 use crate::leader::{RequestKey, TransferState};
 use crate::limits::{REPAIRS_PER_READ_MAX, REQUEST_BYTES_MAX, REQUESTS_MAX};
 use crate::replica::{Cx, Purpose, Replica};
@@ -239,7 +241,7 @@ impl Replica {
             }
             Ok(answer) => {
                 if is_read {
-                    self.blocks_are_good(layer, blocks);
+                    self.bad.are_good(layer, blocks.into());
                 }
                 self.finish_request(cx, id, Ok(answer));
             }
@@ -265,7 +267,7 @@ impl Replica {
             self.finish_request(cx, id, Err(ClientError::Medium));
             return;
         }
-        self.start_repair(cx, crate::repair::Requester::Request(id), layer, blocks, lock);
+        self.start_repair(cx, Requester::Request(id), layer, Fetch::new(blocks, Extent::Blocks), lock);
     }
 
     /// A repair for the request has ended.

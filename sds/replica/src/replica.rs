@@ -17,6 +17,7 @@ use sds_api::store::{Request, Token};
 use sds_api::stripe::CodedLayer;
 
 use crate::action::{Action, Status};
+use crate::bad_blocks::BadBlocks;
 use crate::budget::{ResyncBudget, Urgency};
 use crate::dedup::Sessions;
 use crate::digests::Gathering;
@@ -26,10 +27,8 @@ use crate::leader::Leader;
 use crate::limits::PEERS_MAX;
 use crate::local_reads::LocalRead;
 use crate::log::Log;
-use crate::lost::LostBlocks;
 use crate::read_grants::ReadGrants;
 use crate::role::{ActivationStep, Role};
-use crate::scrub::FoundBlocks;
 use crate::secondary::Follower;
 use crate::small_map::SmallMap;
 use crate::trust::Trust;
@@ -112,8 +111,12 @@ pub(crate) enum Purpose {
         layer: LayerKey,
     },
     /// A good block over a bad one.
-    Repair(u64),
-    /// The checksums that this repair expects of spares.
+    Repair {
+        id: u64,
+        layer: LayerKey,
+        block: u16,
+    },
+    /// The checksums that this repair expects of stale copies.
     Checksums(u64),
     /// A page or a layer for the check before a kept copy is released.
     Check(u64),
@@ -137,11 +140,6 @@ pub(crate) enum Purpose {
         lock: u64,
         layer: LayerKey,
     },
-    /// The same for a block that a scrub found, where this is no primary.
-    ScrubRepair {
-        layer: LayerKey,
-        block: u16,
-    },
     /// A block that was lost before the restart is read again.
     Recheck {
         layer: LayerKey,
@@ -161,7 +159,7 @@ impl Purpose {
             | Self::PatchBase(_)
             | Self::Listing { .. }
             | Self::LocalRead(_)
-            | Self::ScrubRepair { .. }
+            | Self::Repair { .. }
             | Self::Recheck { .. }
             | Self::Fetch { .. } => true,
             Self::Request(_)
@@ -174,8 +172,7 @@ impl Purpose {
             | Self::MergeMaps { .. }
             | Self::MergeSource { .. }
             | Self::Checksums(_)
-            | Self::Check(_)
-            | Self::Repair(_) => false,
+            | Self::Check(_) => false,
         }
     }
 }
@@ -205,8 +202,7 @@ pub struct Replica {
     pub(crate) follower: Follower,
     pub(crate) leader: Option<Leader>,
     pub(crate) read_grants: ReadGrants,
-    pub(crate) found: FoundBlocks,
-    pub(crate) lost: LostBlocks,
+    pub(crate) bad: BadBlocks,
     /// The last copy that was written from nothing and without a lost block, and when it was complete.
     pub(crate) fresh_copy: Option<(DeviceId, Nanos)>,
     /// Digests that somebody waits for.
@@ -238,8 +234,7 @@ impl Replica {
             follower: Follower::default(),
             leader: None,
             read_grants: ReadGrants::default(),
-            found: FoundBlocks::default(),
-            lost: LostBlocks::default(),
+            bad: BadBlocks::default(),
             fresh_copy: None,
             gathering: None,
         };
@@ -353,7 +348,7 @@ impl Replica {
             self.resume_waiting(cx);
             return;
         }
-        self.advance_scrub_repairs(cx);
+        self.advance_bad_blocks(cx);
         if !self.trust.is_whole() && self.leader.is_none() {
             self.lead_with_a_part(cx);
         }
@@ -497,11 +492,11 @@ impl Replica {
             }
             PeerBody::Blocks { request, content } if self.leader.is_none() => {
                 if self.is_led_by(message.from, message.incarnation, message.term) {
-                    self.on_blocks_from_primary(cx, request, content);
+                    self.on_fetched(cx, (message.from, true), request, content);
                 }
             }
-            PeerBody::Repaired { layer, blocks } if self.leader.is_some() => self.on_restored_elsewhere(layer, blocks),
-            PeerBody::AskKept { .. } | PeerBody::FetchSpare { .. } => self.on_spare_message(cx, message),
+            PeerBody::Repaired { layer, blocks } if self.leader.is_some() => self.bad.offer(layer, blocks),
+            PeerBody::AskKept { .. } | PeerBody::FetchStale { .. } => self.on_stale_message(cx, message),
             PeerBody::Activate { .. }
             | PeerBody::Repaired { .. }
             | PeerBody::Follow { .. }
@@ -592,14 +587,13 @@ impl Replica {
             }
             Purpose::Checksums(repair) => self.checksums_read(cx, repair, result),
             Purpose::Check(number) => self.check_read(cx, number, result),
-            Purpose::Repair(repair) => self.block_repaired(cx, repair, &result),
+            Purpose::Repair { id, layer, block } => self.good_copy_written(cx, id, (layer, block), &result),
             Purpose::DigestListing { number } => self.layers_to_digest(cx, number, result),
             Purpose::Digest { number } => self.digest_found(cx, number, &result),
             Purpose::TidyListing => self.tidy_listed(cx, result),
             Purpose::MergeMaps { lock, at } => self.merge_maps((lock, at), &result),
             Purpose::MergeSource { lock, layer } => self.merge_source(cx, (lock, layer), copy_of(layer, result)),
             Purpose::Recheck { layer, block } => self.block_rechecked(cx, layer, block, result),
-            Purpose::ScrubRepair { layer, block } => self.scrub_repair_done(cx, layer, block),
         }
     }
 

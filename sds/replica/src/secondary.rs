@@ -199,7 +199,7 @@ impl Replica {
             | PeerBody::Digests { .. }
             | PeerBody::Room { .. }
             | PeerBody::AskKept { .. }
-            | PeerBody::FetchSpare { .. }
+            | PeerBody::FetchStale { .. }
             | PeerBody::Shards(_)
             | PeerBody::Blocks { .. } => {}
         }
@@ -506,12 +506,12 @@ impl Replica {
     ) {
         let content = match blocks_of(result) {
             Ok(content) if content.verify(usize::from(blocks.count())) => {
-                self.blocks_are_good(layer, blocks);
+                self.bad.are_good(layer, blocks.into());
                 Some(content)
             }
             Err(StoreError::BadBlocks { layer, blocks }) => {
                 cx.out.extend(blocks.iter().map(|block| Action::SearchJournal { layer, block }));
-                self.repair_later(layer, blocks.iter());
+                self.repair_later(layer, blocks);
                 None
             }
             // Nothing is known of the blocks, so they must not count as lost. The question comes again.

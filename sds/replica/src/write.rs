@@ -157,8 +157,8 @@ impl Replica {
         for owner in owners {
             if self.lead().requests.get(&owner).is_some_and(|request| request.state == RequestState::Blocks) {
                 self.read_edges(cx, owner);
-            } else if self.lead().repairs.contains_key(&owner) {
-                self.fetch_next(cx, owner);
+            } else if self.bad.repair(owner).is_some() {
+                self.advance_repair(cx, owner);
             } else if !self.merge_locked(cx, owner) {
                 self.chunk_locked(cx, owner);
             }

@@ -11,7 +11,7 @@ use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
 use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::{Request, Token};
 use sds_api::stripe::Stripe;
-use sds_replica::{Recoding, Replica, ResyncBudget, Urgency};
+use sds_replica::{Recoding, Replica, ResyncBudget, Slot, Urgency};
 
 use crate::image::EncodeTask;
 use crate::limits::{SLOT_MS, SLOTS_PER_DEVICE};
@@ -104,7 +104,7 @@ pub(crate) struct Shared {
     /// The last number of a question, a request or a slot.
     pub(crate) number: u64,
     /// The slots of the budget that it has taken, and when.
-    pub(crate) slots: BTreeMap<u64, Nanos>,
+    pub(crate) slots: BTreeMap<u64, (Slot, Nanos)>,
     pub(crate) requests: Requests,
     pub(crate) silence: Silence,
     pub(crate) counters: Counters,
@@ -201,19 +201,20 @@ impl<'b> GroupCx<'_, 'b> {
 
     /// A slot of the budget, if work of this urgency may begin.
     pub(crate) fn take_slot(&mut self, urgency: Urgency) -> Option<u64> {
-        let has_room = self.shared.slots.len() < SLOTS_PER_DEVICE;
-        if !self.cx.budget.allows(urgency, self.cx.now) || !has_room {
+        // It asks the budget in any case, so that less urgent work waits.
+        let slot = self.cx.budget.take(urgency, self.cx.now)?;
+        if self.shared.slots.len() >= SLOTS_PER_DEVICE {
+            self.cx.budget.give_back(slot);
             return None;
         }
-        let slot = self.number();
-        self.shared.slots.insert(slot, self.cx.now);
-        self.cx.budget.in_use += 1;
-        Some(slot)
+        let number = self.number();
+        self.shared.slots.insert(number, (slot, self.cx.now));
+        Some(number)
     }
 
     /// The work has ended, and has moved so many pages.
     pub(crate) fn return_slot(&mut self, slot: u64, pages: usize) {
-        self.cx.budget.in_use -= u32::from(self.shared.slots.remove(&slot).is_some());
+        self.shared.slots.remove(&slot).into_iter().for_each(|(slot, _)| self.cx.budget.give_back(slot));
         self.cx.budget.charged += (pages * BLOCK_BYTES).max(AU_BYTES) as u64;
     }
 }
@@ -232,6 +233,7 @@ impl Shared {
 
     /// Gives back the slots of work that takes long, or that was dropped.
     pub(crate) fn expire_slots(&mut self, now: Nanos, budget: &mut ResyncBudget) {
-        budget.in_use -= self.slots.extract_if(.., |_, taken| now.ms_since(*taken) >= SLOT_MS).count() as u32;
+        let expired = self.slots.extract_if(.., |_, (_, taken)| now.ms_since(*taken) >= SLOT_MS);
+        expired.for_each(|(_, (slot, _))| budget.give_back(slot));
     }
 }

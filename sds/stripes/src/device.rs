@@ -10,6 +10,7 @@ use sds_api::block::{BlockRange, LayerKey};
 use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::Token;
 use sds_api::stripe::{CodedLayer, shard_group};
+use sds_replica::ResyncBudget;
 
 use crate::cx::{Action, Counters, Cx, Shared};
 use crate::holder::Holder;
@@ -67,9 +68,14 @@ impl Stripes {
         self.coders.iter().filter_map(|(pg, coder)| Some((*pg, coder.progress()?)))
     }
 
-    /// The slots of the pool's budget that it has. The server takes them back when the device ends.
+    /// The slots of the pool's budget that it has.
     pub fn slots(&self) -> u32 {
         self.shared.slots.len() as u32
+    }
+
+    /// The device has ended: gives its slots back.
+    pub fn close(self, budget: &mut ResyncBudget) {
+        self.shared.slots.into_values().for_each(|(slot, _)| budget.give_back(slot));
     }
 
     /// When [`Self::tick`] is due.

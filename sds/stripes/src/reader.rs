@@ -128,19 +128,21 @@ fn decoded(piece: Piece, gathers: &[Gather]) -> Vec<Piece> {
 
 /// A replica gets no layer with lost blocks, but their numbers.
 fn for_replica(goal: &Goal, result: StoreResult) -> StoreResult {
-    let (layer, blocks) = match (goal, &result) {
-        (Goal::Layer(layer, _), Ok(Answer::Captured(content))) => (*layer, content.lost().collect()),
-        // The read is repeated after a repair. If the first one fails, all members would search the same shards for each other block.
-        (_, Ok(Answer::Read(pieces))) => {
-            let first_bad = pieces.iter().find_map(|piece| match piece.content {
-                PieceContent::Bad { layer, .. } => Some((layer, BlockMap::from_iter([piece.blocks.first()]))),
-                _ => None,
-            });
-            first_bad.unwrap_or_default()
+    let error = match (goal, &result) {
+        (&Goal::Layer(layer, _), Ok(Answer::Captured(content))) => {
+            let blocks: BlockMap = content.lost().collect();
+            (!blocks.is_empty()).then_some(StoreError::LostStripe { layer, blocks })
         }
-        _ => return result,
+        // The read is repeated after a repair. If the first one fails, all members would search the same shards for each other block.
+        (_, Ok(Answer::Read(pieces))) => pieces.iter().find_map(|piece| match piece.content {
+            PieceContent::Bad { layer, .. } => {
+                Some(StoreError::BadBlocks { layer, blocks: BlockMap::from_iter([piece.blocks.first()]) })
+            }
+            _ => None,
+        }),
+        _ => None,
     };
-    if blocks.is_empty() { result } else { Err(StoreError::BadBlocks { layer, blocks }) }
+    error.map_or(result, Err)
 }
 
 /// A read that has ended.

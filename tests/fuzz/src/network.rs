@@ -202,7 +202,7 @@ fn peers() -> Vec<PeerFrame> {
         PeerBody::Room { ask: 1, room: sds_api::merge::MergeRoom::of_units(16) },
         PeerBody::AskDigests { ask: 1, from: layer(), through: layer() },
         PeerBody::AskKept { commit: Seq(5), history: vec![TermStart { term: Term(2), first: Seq(1) }] },
-        PeerBody::FetchSpare { request: 1, layer: layer(), blocks: BlockRange::WHOLE },
+        PeerBody::FetchStale { request: 1, layer: layer(), blocks: BlockRange::WHOLE },
         PeerBody::Repaired { layer: layer(), blocks: BlockRange::WHOLE },
         PeerBody::Digests { ask: 1, layers: vec![LayerDigest { layer: layer(), version, digest: Digest::NOTHING }; 2] },
     ];

@@ -69,7 +69,7 @@ mod kind {
     // Kind 20 is no longer used.
     pub(super) const DIGESTS: u8 = 21;
     pub(super) const ASK_KEPT: u8 = 22;
-    pub(super) const FETCH_SPARE: u8 = 23;
+    pub(super) const FETCH_STALE: u8 = 23;
     pub(super) const REPAIRED: u8 = 24;
     pub(super) const ASK_DIGESTS: u8 = 25;
     pub(super) const ASK_ROOM: u8 = 26;
@@ -121,7 +121,7 @@ impl PeerBody {
             Self::AskDigests { .. } => kind::ASK_DIGESTS,
             Self::Digests { .. } => kind::DIGESTS,
             Self::AskKept { .. } => kind::ASK_KEPT,
-            Self::FetchSpare { .. } => kind::FETCH_SPARE,
+            Self::FetchStale { .. } => kind::FETCH_STALE,
             Self::Repaired { .. } => kind::REPAIRED,
             Self::AskRoom { .. } => kind::ASK_ROOM,
             Self::Room { .. } => kind::ROOM,
@@ -345,7 +345,7 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             out.put_u64_le(commit.0);
             put_history(out, history);
         }
-        PeerBody::FetchSpare { request, layer, blocks } => {
+        PeerBody::FetchStale { request, layer, blocks } => {
             out.put_u64_le(*request);
             put_layer(out, *layer);
             put_range(out, *blocks);
@@ -688,7 +688,7 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
         kind::ASK_ROOM => PeerBody::AskRoom { ask: reader.u64()? },
         kind::ROOM => PeerBody::Room { ask: reader.u64()?, room: decode_room(reader)? },
         kind::ASK_KEPT => PeerBody::AskKept { commit: reader.seq()?, history: decode_history(reader)? },
-        kind::FETCH_SPARE => PeerBody::FetchSpare {
+        kind::FETCH_STALE => PeerBody::FetchStale {
             request: reader.u64()?,
             layer: reader.layer()?,
             blocks: get_range(&mut reader.input)?,

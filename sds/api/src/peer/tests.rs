@@ -180,7 +180,7 @@ fn body() -> impl Strategy<Value = PeerBody> {
             commit: Seq(commit),
             history: vec![TermStart { term: Term(term), first: Seq(first) }],
         }),
-        (any::<u64>(), layer()).prop_map(|(request, layer)| PeerBody::FetchSpare {
+        (any::<u64>(), layer()).prop_map(|(request, layer)| PeerBody::FetchStale {
             request,
             layer,
             blocks: BlockRange::WHOLE

@@ -357,7 +357,7 @@ impl Node {
             *slots.entry(stripes.pool()).or_default() += stripes.slots();
         }
         for (pool, budget) in self.state.groups.context().into_iter().flat_map(|context| &context.resync) {
-            assert_eq!(budget.in_use, slots.get(pool).copied().unwrap_or(0), "the slots of pool {pool}");
+            assert_eq!(budget.in_use(), slots.get(pool).copied().unwrap_or(0), "the slots of pool {pool}");
         }
     }
 

@@ -160,7 +160,7 @@ impl Throttles {
         let has_spare_time = self.has_spare_time(now);
         for (pool, [copies, merges]) in &mut self.pools {
             let budget = budgets.entry(*pool).or_default();
-            copies.advance(now, spare_percent, budget.in_use > 0, budget.charged);
+            copies.advance(now, spare_percent, budget.in_use() > 0, budget.charged);
             merges.advance(now, spare_percent, budget.merges.running > 0, budget.merges.charged);
             let pace = Pace::of(copies.speed);
             budget.slots = copies.devices * if has_spare_time { RESYNC_SLOTS_IDLE } else { pace.slots };
@@ -235,12 +235,12 @@ mod tests {
             throttles.fill(Nanos(now), &mut budgets);
             let budget = budgets.get_mut(&POOL).unwrap();
             spent += u64::from(ends.is_some());
-            if ends.is_some_and(|end| end <= now) {
-                (ends, budget.in_use) = (None, 0);
+            if let Some((_, slot)) = ends.take_if(|(end, _)| *end <= now) {
+                budget.give_back(slot);
                 budget.charged += 1 << 20;
             }
-            if budget.is_open && ends.is_none() {
-                (ends, budget.in_use) = (Some(now + copy_ms * 1_000_000), 1);
+            if ends.is_none() {
+                ends = budget.take(Urgency::LastCopy, Nanos(now)).map(|slot| (now + copy_ms * 1_000_000, slot));
             }
         }
         (spent as f64 / 10_000.0, budgets[&POOL].charged >> 20)
@@ -300,7 +300,8 @@ mod tests {
         let (mut throttles, mut budgets) = (throttles(RebuildSpeed::Gentle), BTreeMap::new());
         throttles.fill(Nanos(3600 * SECOND), &mut budgets);
         let (now, budget) = (Nanos(3601 * SECOND), budgets.get_mut(&POOL).unwrap());
-        (budget.in_use, budget.charged) = (1, 64 << 20);
+        let _running = budget.take(Urgency::LastCopy, now).unwrap();
+        budget.charged = 64 << 20;
         throttles.served(now);
         throttles.fill(now, &mut budgets);
         assert!(!budgets[&POOL].is_open, "{throttles:?}");

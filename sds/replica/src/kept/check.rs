@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 use mdm_api::epoch::Nanos;
 use sds_api::answer::{Answer, StoreError, StoreResult};
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::listing::{LAST_LAYER, Page, Query};
 use sds_api::store::Request;
 
-use crate::budget::charge;
+use crate::bad_blocks::Requester;
+use crate::budget::{Slot, charge};
+use crate::fetch::{Extent, Fetch};
 use crate::limits::{CHECK_AGAIN_DOUBLINGS_MAX, CHECK_AGAIN_MS, COPY_BATCH_LAYERS};
-use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,8 +42,9 @@ pub(super) struct Check {
     stage: Stage,
     /// Layers to read, with their sizes in blocks.
     waiting: VecDeque<(LayerKey, u16)>,
-    /// The batch in progress, by the numbers of its reads. It holds one slot of the budget.
+    /// The batch in progress, by the numbers of its reads, and the slot that it holds.
     batch: BTreeMap<u64, LayerRead>,
+    slot: Option<Slot>,
     /// This round reads every layer, and has found all of them good so far.
     is_proof: bool,
     /// Rounds without success since the last copy appeared.
@@ -60,7 +63,11 @@ impl Check {
     }
 
     pub(super) fn has_slot(&self) -> bool {
-        !self.batch.is_empty()
+        self.slot.is_some()
+    }
+
+    pub(super) fn into_slot(self) -> Option<Slot> {
+        self.slot
     }
 
     /// Another copy has appeared. It may have lost blocks, and an earlier result is too old for it.
@@ -87,8 +94,8 @@ impl Replica {
         Some(&mut self.leader.as_mut()?.release.as_mut()?.check)
     }
 
-    /// A spare has supplied a block. At first the store serves it from memory, which proves nothing about its disk. So
-    /// the spare is released only after a later round.
+    /// A stale copy has supplied a block. At first the store serves it from memory, which proves nothing about its disk. So
+    /// the stale copy is released only after a later round.
     pub(crate) fn check_again_later(&mut self) {
         let now = self.now;
         let Some(check) = self.check() else { return };
@@ -101,10 +108,10 @@ impl Replica {
     /// True if the check has passed.
     pub(super) fn advance_check(&mut self, cx: &mut Cx<'_>) -> bool {
         let now = self.now;
-        let lost = self.lost.count();
+        let lost = self.lost_blocks();
         let Some(check) = self.check().filter(|check| check.batch.is_empty()) else { return false };
         match check.stage {
-            Stage::Passed if lost == 0 => return self.found.is_empty(),
+            Stage::Passed if lost == 0 => return !self.bad.has_found(),
             Stage::Listing { .. } => {}
             Stage::Resting { until, lost: before } if now < until && lost >= before => {}
             Stage::Due | Stage::Resting { .. } | Stage::Passed => self.begin_round(),
@@ -116,8 +123,7 @@ impl Replica {
     }
 
     fn begin_round(&mut self) {
-        let mut lost = Vec::from_iter(self.layers_of_lost_blocks().map(|layer| (layer, CHUNK_BLOCKS)));
-        lost.dedup();
+        let lost = Vec::from_iter(self.layers_of_lost_blocks().map(|layer| (layer, CHUNK_BLOCKS)));
         let Some(check) = self.check() else { return };
         check.is_proof = lost.is_empty() || check.failures == 0;
         check.stage = Stage::Reading { next: check.is_proof.then(LayerKey::default) };
@@ -133,11 +139,12 @@ impl Replica {
     }
 
     fn read_batch(&mut self, cx: &mut Cx<'_>) {
-        let pool = self.me.pg.pool;
-        if !cx.budget(pool).allows(self.urgency, self.now) {
+        let (pool, urgency, now) = (self.me.pg.pool, self.urgency, self.now);
+        let Some(check) = self.check() else { return };
+        check.slot = cx.budget(pool).take(urgency, now);
+        if check.slot.is_none() {
             return;
         }
-        cx.budget(pool).in_use += 1;
         let mut total = 0;
         for _ in 0..COPY_BATCH_LAYERS {
             let number = self.number();
@@ -162,11 +169,26 @@ impl Replica {
             // The kept copy may have the last plain blocks of this stripe.
             (Ok(Answer::Coded(content)), Some(read)) => self.decode(cx, Purpose::Check(number), read.layer, content),
             (Ok(Answer::Captured(_)), Some(read)) => {
-                self.blocks_are_good(read.layer, BlockRange::WHOLE);
+                self.bad.are_good(read.layer, BlockMap::ALL);
                 self.end_check_read(cx, number, true);
             }
             (Err(StoreError::BadBlocks { layer, blocks }), Some(read)) if !read.is_repaired => {
-                self.start_repair(cx, Requester::Check(number), layer, blocks, Some(BlockRange::WHOLE));
+                self.start_repair(
+                    cx,
+                    Requester::Check(number),
+                    layer,
+                    Fetch::new(blocks, Extent::Blocks),
+                    Some(BlockRange::WHOLE),
+                );
+            }
+            (Err(StoreError::LostStripe { layer, blocks }), Some(read)) if !read.is_repaired => {
+                self.start_repair(
+                    cx,
+                    Requester::Check(number),
+                    layer,
+                    Fetch::new(blocks, Extent::Stripe),
+                    Some(BlockRange::WHOLE),
+                );
             }
             _ => self.end_check_read(cx, number, false),
         }
@@ -185,7 +207,7 @@ impl Replica {
         let Some(check) = self.check() else { return };
         if check.batch.remove(&number).is_some() {
             check.is_proof &= is_good;
-            cx.budget(pool).in_use -= u32::from(check.batch.is_empty());
+            check.slot.take_if(|_| check.batch.is_empty()).into_iter().for_each(|slot| cx.budget(pool).give_back(slot));
         }
     }
 }

@@ -64,7 +64,7 @@ impl Replica {
     pub(crate) fn freeze(&mut self, cx: &mut Cx<'_>) {
         self.become_role(Role::Idle);
         self.follower.unfollow();
-        self.found.retain(|_| false);
+        self.bad.retain_found(|_| false);
         cx.out.push(Action::Withdraw);
     }
 
@@ -78,14 +78,14 @@ impl Replica {
     }
 
     /// A question of the primary to a copy that need not be in sync.
-    pub(crate) fn on_spare_message(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
+    pub(crate) fn on_stale_message(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
         let PeerMessage { from, term, body, .. } = message;
         match body {
             PeerBody::AskKept { commit, history } if self.is_kept() => {
                 self.commit_shared_entries(cx, commit, &history);
                 self.send(cx, from, term, PeerBody::Tail { ask: 0, tail: self.tail() });
             }
-            PeerBody::FetchSpare { request, layer, blocks } => {
+            PeerBody::FetchStale { request, layer, blocks } => {
                 self.read_blocks_for(cx, (from, term), request, (layer, blocks));
             }
             _ => {}
@@ -118,7 +118,7 @@ impl Replica {
 
     /// Those that give a primary work. A newer one is never released, so it matters only while blocks are lost.
     fn present_former_members(&self) -> impl Iterator<Item = &KeptCopy> {
-        self.present_kept_copies().filter(|kept| !kept.is_newer || self.lost.count() > 0)
+        self.present_kept_copies().filter(|kept| !kept.is_newer || self.lost_blocks() > 0)
     }
 
     /// True if [`Self::advance_release`] may have work.
@@ -157,7 +157,7 @@ impl Replica {
         let is_fresh = |(device, at): (DeviceId, Nanos)| {
             self.now.ms_since(at) < FRESH_COPY_MS && self.config.as_ref().is_some_and(|now| now.isr.contains(&device))
         };
-        let has_no_damage = self.lost.count() == 0 && self.found.is_empty();
+        let has_no_damage = self.lost_blocks() == 0 && !self.bad.has_found();
         // A copy of a coded layer reads no shard. A former member that missed its encoding may have the last plain blocks.
         let has_rows = self.config.as_ref().is_some_and(|config| !config.extra.rows.is_empty())
             && !mutants::is_on(Mutant::ReleaseWithoutShards);
@@ -197,8 +197,8 @@ impl Replica {
     }
 
     pub(crate) fn end_release(&mut self, cx: &mut Cx<'_>) {
-        if let Some(release) = self.lead().release.take() {
-            cx.budget(self.me.pg.pool).in_use -= u32::from(release.check.has_slot());
+        if let Some(slot) = self.lead().release.take().and_then(|release| release.check.into_slot()) {
+            cx.budget(self.me.pg.pool).give_back(slot);
         }
     }
 }

@@ -14,11 +14,12 @@ use sds_api::stripe::CodedLayer;
 
 use super::patch::cut;
 use super::{Current, Phase, Resync, StripeCheck};
+use crate::bad_blocks::Requester;
 use crate::budget::charge;
+use crate::fetch::{Extent, Fetch};
 use crate::leader::{Member, Stage};
 use crate::limits::{COPY_BATCH_LAYERS, COPY_REPAIRS_AT_ONCE, COPY_WINDOW};
 use crate::overlap::Mode;
-use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
 
 /// A layer on its way to a learner.
@@ -61,9 +62,8 @@ impl Replica {
         let returned = if member.stands_still(now) { member.operations_sent } else { member.operations_done };
         let (sent, pool) = (member.sent, self.me.pg.pool);
         let Some(resync) = self.resync(learner, stream) else { return };
-        while resync.slots.front().is_some_and(|operation| *operation <= returned) {
-            resync.slots.pop_front();
-            cx.budget(pool).in_use -= 1;
+        while let Some((_, slot)) = resync.slots.pop_front_if(|(operation, _)| *operation <= returned) {
+            cx.budget(pool).give_back(slot);
         }
         resync.copied.retain(|_, covered| *covered > sent);
     }
@@ -108,7 +108,7 @@ impl Replica {
         if !self.resync(learner, stream).is_some_and(|resync| is_due(resync)) {
             return;
         }
-        let sources = self.in_sync_peers().into_iter().chain(self.spares(cx)).collect();
+        let sources = self.in_sync_peers().into_iter().chain(self.stale_copies(cx)).collect();
         if let Some(resync) = self.resync(learner, stream) {
             resync.pending = resync.stuck.take(sources);
         }
@@ -128,10 +128,10 @@ impl Replica {
         if resync.phase != Phase::Copying || is_busy || !resync.removing.is_empty() {
             return;
         }
-        if resync.pending.is_empty() || !budget.allows(urgency, now) {
+        resync.batch_slot = if resync.pending.is_empty() { None } else { budget.take(urgency, now) };
+        if resync.batch_slot.is_none() {
             return;
         }
-        budget.in_use += 1;
         let fitting = resync.pending.iter().scan(CHUNK_BLOCKS, |room, (layer, wanted)| {
             *room = room.checked_sub(wanted.blocks)?;
             Some(*layer)
@@ -198,12 +198,17 @@ impl Replica {
             Ok(Answer::Captured(copy)) => self.copy_captured(cx, (learner, stream), current, Captured::Plain(copy)),
             Ok(Answer::Coded(copy)) => self.coded_layer_captured(cx, (learner, stream), current, copy),
             Err(StoreError::Unavailable) => self.put_off(cx, learner, stream, current),
-            Err(StoreError::BadBlocks { blocks, .. })
+            Err(StoreError::BadBlocks { blocks, .. } | StoreError::LostStripe { blocks, .. })
                 if current.salvaging || self.stays_stuck(learner, stream, layer, blocks) =>
             {
                 self.put_off(cx, learner, stream, current)
             }
-            Err(StoreError::BadBlocks { blocks, .. }) => self.repair_for_copy(cx, learner, stream, layer, blocks),
+            Err(StoreError::BadBlocks { blocks, .. }) => {
+                self.repair_for_copy(cx, (learner, stream), layer, blocks, Extent::Blocks)
+            }
+            Err(StoreError::LostStripe { blocks, .. }) => {
+                self.repair_for_copy(cx, (learner, stream), layer, blocks, Extent::StripeBeforeCopy)
+            }
             _ => {}
         }
     }
@@ -241,7 +246,10 @@ impl Replica {
     }
 
     fn copy_captured(&mut self, cx: &mut Cx<'_>, (learner, stream): (DeviceId, u64), current: Current, copy: Captured) {
-        let (now, lost) = (self.now, copy.plain().lost().count());
+        let lost: BlockMap = copy.plain().lost().collect();
+        // An error that an earlier capture has met may have passed.
+        self.bad.are_good(current.layer, copy.plain().present.difference(lost));
+        let (now, lost) = (self.now, usize::from(lost.count()));
         let Some(resync) = self.resync(learner, stream) else { return };
         if resync.waits_with(lost, now) {
             return self.put_off(cx, learner, stream, current);
@@ -272,14 +280,22 @@ impl Replica {
     }
 
     /// Divides many blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
-    /// waiting for this copy.
-    fn repair_for_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, layer: LayerKey, blocks: BlockMap) {
+    /// waiting for this copy. A stripe has one repair, so that the members are asked for it once.
+    fn repair_for_copy(
+        &mut self,
+        cx: &mut Cx<'_>,
+        (learner, stream): (DeviceId, u64),
+        layer: LayerKey,
+        blocks: BlockMap,
+        extent: Extent,
+    ) {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
-        let repairs = (usize::from(blocks.count()) / COPY_REPAIRS_AT_ONCE).clamp(1, COPY_REPAIRS_AT_ONCE);
+        let most = if extent == Extent::Blocks { COPY_REPAIRS_AT_ONCE } else { 1 };
+        let repairs = (usize::from(blocks.count()) / COPY_REPAIRS_AT_ONCE).clamp(1, most);
         current.repairs = repairs;
         for first in 0..repairs {
             let part = blocks.iter().skip(first).step_by(repairs).collect();
-            self.start_repair(cx, Requester::Copy { learner, stream }, layer, part, None);
+            self.start_repair(cx, Requester::Copy { learner, stream }, layer, Fetch::new(part, extent), None);
         }
     }
 
@@ -326,7 +342,7 @@ impl Replica {
         if let Some(resync) = self.resync(learner, stream) {
             resync.batch.retain(|other| other.lock != current.lock);
             if resync.batch.is_empty() {
-                resync.slots.push_back(last_operation);
+                resync.slots.extend(resync.batch_slot.take().map(|slot| (last_operation, slot)));
                 self.end_batch(cx, learner, stream);
             }
         }

@@ -23,16 +23,17 @@ mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use compare::Join;
 use mdm_api::epoch::{Nanos, Seq, Version};
 use mdm_api::ids::DeviceId;
 use sds_api::block::{CHUNK_BLOCKS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
+use stuck::StuckLayers;
 
 use crate::action::ResyncProgress;
+use crate::budget::Slot;
 use crate::limits::LOST_BLOCKS_MAX;
 use crate::replica::{Cx, Replica};
-use compare::Join;
-use stuck::StuckLayers;
 
 /// Where the feeding of a learner stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,10 +107,11 @@ pub(crate) struct Resync {
     stuck: StuckLayers,
     /// Layers whose copy covers entries that are not sent yet: through which entry.
     copied: BTreeMap<LayerKey, Seq>,
-    /// The rest of the batch that is being captured. It holds a slot of the budget.
+    /// The rest of the batch that is being captured, and the slot that it holds.
     batch: Vec<Current>,
-    /// The last operation of each batch that is under way, and still holds its slot.
-    slots: VecDeque<u64>,
+    batch_slot: Option<Slot>,
+    /// The last operation of each batch that is under way, with the slot that it still holds.
+    slots: VecDeque<(u64, Slot)>,
     layers_copied: u64,
     bytes_copied: u64,
 }
@@ -117,7 +119,7 @@ pub(crate) struct Resync {
 impl Resync {
     /// The slots of the budget that it holds.
     pub(crate) fn slots(&self) -> u32 {
-        self.slots.len() as u32 + u32::from(!self.batch.is_empty())
+        self.slots.len() as u32 + u32::from(self.batch_slot.is_some())
     }
 
     fn new(stream: u64, has: Seq, page_layers: usize) -> Self {
@@ -136,6 +138,7 @@ impl Resync {
             stuck: StuckLayers::NONE,
             copied: BTreeMap::new(),
             batch: Vec::new(),
+            batch_slot: None,
             slots: VecDeque::new(),
             layers_copied: 0,
             bytes_copied: 0,
@@ -269,7 +272,8 @@ impl Replica {
     pub(crate) fn end_resync(&mut self, cx: &mut Cx<'_>, learner: DeviceId) {
         let resync = self.lead().members.get_mut(&learner).and_then(|member| member.resync.take());
         let Some(resync) = resync else { return };
-        cx.budget(self.me.pg.pool).in_use -= resync.slots();
+        let slots = resync.slots.into_iter().map(|(_, slot)| slot).chain(resync.batch_slot);
+        slots.for_each(|slot| cx.budget(self.me.pg.pool).give_back(slot));
         self.cancel_copy_repairs(learner, resync.stream);
         for current in resync.batch {
             let granted = self.lead().overlaps.release(current.layer.chunk, current.lock);

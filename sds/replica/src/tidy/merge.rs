@@ -195,7 +195,7 @@ impl Replica {
 
     /// Frees what it can without a merge. Zeros need no unit, and the older layer has its record.
     fn leave(&mut self, cx: &mut Cx<'_>, lock: u64, pair: &Pair, reason: Reason) {
-        let dead = pair.freeable().union(pair.dead().intersection(self.bad_blocks_of(pair.older.key)));
+        let dead = pair.freeable().union(pair.dead().intersection(self.bad.of_layer(pair.older.key)));
         let is_shrunk = self.merge_under(lock).is_some_and(|merge| merge.step.is_shrunk);
         if dead.is_empty() || is_shrunk || reason == Reason::Minor {
             self.end_merge(cx, lock, End::Left(reason));
@@ -230,6 +230,11 @@ impl Replica {
                 merge.stage = Stage::Unreadable;
                 // They are repaired as those that a scrub finds.
                 blocks.iter().for_each(|block| self.on_bad_block(layer, block));
+            }
+            Err(StoreError::LostStripe { layer, blocks }) => {
+                merge.stage = Stage::Unreadable;
+                // The first lost block stands for all.
+                blocks.iter().take(1).for_each(|block| self.on_bad_block(layer, block));
             }
             _ => self.end_merge(cx, lock, End::PutOff),
         }

@@ -83,7 +83,7 @@ impl Replica {
             return Way::Leave(Reason::Grows);
         }
         let has_units = has_credit || pair.frees_what_it_takes() || room.loan_units >= units.into();
-        let is_intact = pair.keys().iter().all(|layer| self.bad_blocks_of(*layer).is_empty());
+        let is_intact = pair.keys().iter().all(|layer| self.bad.of_layer(*layer).is_empty());
         // A rebuild might never end if merges always added to it.
         let suits = |resync: &Resync| resync.takes_merges() && (is_short || !resync.has_copied(target));
         if !has_units || !is_intact || !self.resyncs().all(|(_, resync)| suits(resync)) {
@@ -113,6 +113,6 @@ impl Replica {
             .config
             .as_ref()
             .is_some_and(|config| config.isr.len() > 1 && config.learners.is_empty() && config.extra.kept.is_empty());
-        is_settled && !self.has_bad_blocks() && self.resyncs().next().is_none()
+        is_settled && self.bad.is_empty() && self.resyncs().next().is_none()
     }
 }

@@ -526,7 +526,7 @@ fn a_learner_without_room_hears_that_a_volume_is_gone() {
 fn a_learner_without_room_holds_up_no_other_copies() {
     let mut world = World::healthy(Options { retained_bytes: 0, ..Options::quiet(2) });
     let (primary, learner) = (world.primary().unwrap(), other(&world));
-    let copies = |world: &World| world.nodes[primary].context.resync[&pg().pool].in_use;
+    let copies = |world: &World| world.nodes[primary].context.resync[&pg().pool].in_use();
     write(&mut world, 0, 8);
     world.crash(learner, 0);
     write(&mut world, 2, 8);

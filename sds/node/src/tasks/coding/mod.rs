@@ -98,7 +98,8 @@ impl Coding {
     /// The device is closed.
     pub(crate) fn end_device(&mut self, state: &mut State, device: DeviceId) {
         let Some((stripes, budgets)) = self.stripes.remove(&device).zip(state.groups.budgets_mut()) else { return };
-        budgets.entry(stripes.pool()).or_default().in_use -= stripes.slots();
+        let budget = budgets.entry(stripes.pool()).or_default();
+        stripes.close(budget);
     }
 
     /// True if the device has no stripes yet, although its pool is coded or it has shards.

@@ -503,7 +503,7 @@ impl World {
                         self.patched_blocks += copy.block_count();
                     }
                     PeerBody::Reset { .. } => self.resets += 1,
-                    PeerBody::FetchSpare { .. } => self.spare_questions += 1,
+                    PeerBody::FetchStale { .. } => self.spare_questions += 1,
                     PeerBody::FetchBlocks { .. } => self.member_questions += 1,
                     _ => {}
                 }
