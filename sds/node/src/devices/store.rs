@@ -614,6 +614,7 @@ impl OpenStore {
                 Err(StoreError::NoJournalSpace | StoreError::NoSpace | StoreError::Compressing),
             ) => self.held.entry(pg).or_default().push_front((token, *request)),
             (Kept::Journaled { is_last: false, .. }, Ok(_)) => {}
+            (Kept::Journaled { .. }, Ok(Answer::Done)) => out.push(Outcome::Durable { pg, token }),
             // A copy for a group that was dropped meanwhile: whoever waited for it is gone.
             (Kept::Journaled { .. }, Err(StoreError::NotFound)) => {}
             (Kept::Read { layer, blocks }, Ok(Answer::Read(pieces))) if pieces.iter().any(is_coded) => {
