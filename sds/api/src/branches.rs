@@ -45,10 +45,14 @@ impl Branches {
         old != new
     }
 
+    /// The newest layer that this one can see in each older branch.
+    pub fn ancestors(&self, (vtree, layer): (VtreeId, SnapSeq)) -> &[SnapSeq] {
+        self.0.get(&vtree).and_then(|tree| tree.get(&layer.branch())).map_or(&[], |ancestors| ancestors)
+    }
+
     /// Says of layers of a chunk whether they can be seen from this one.
     pub fn seen_from(&self, from: LayerKey) -> impl Fn(SnapSeq) -> bool {
-        let ancestors = self.0.get(&from.chunk.vtree).and_then(|tree| tree.get(&from.snap_seq.branch()));
-        let ancestors = ancestors.map_or(&[][..], |ancestors| &ancestors[..]);
+        let ancestors = self.ancestors((from.chunk.vtree, from.snap_seq));
         move |layer| from.snap_seq.follows(layer) || ancestors.iter().any(|ancestor| ancestor.follows(layer))
     }
 }

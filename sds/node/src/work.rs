@@ -13,7 +13,7 @@ use sds_store::pack::PackTask;
 
 /// What came out of a store.
 pub(crate) enum Outcome {
-    /// A replica's append is durable.
+    /// What a replica has asked to be journaled is durable.
     Durable { pg: PgId, token: Token },
     /// To be run beside the event loop.
     Pack(Box<PackTask>),

@@ -1,6 +1,7 @@
 //! The settings of a running store, what it tells about itself, and its recount of that.
 
 use std::collections::BTreeSet;
+use std::hash::Hasher;
 
 use mdm_api::capacity::Packed;
 use mdm_api::coding::Scheme;
@@ -29,7 +30,7 @@ use crate::state::State;
 use crate::state::operations::{Operation, Traffic};
 use crate::store::Store;
 use crate::superblock::SuperBlock;
-use crate::tasks::listing::gains::layer_gains;
+use crate::tasks::listing::gains::{hash_family, layer_gains};
 use crate::tasks::listing::sample::{SampledLayer, chunk_in_slot};
 
 impl Store {
@@ -332,6 +333,11 @@ impl Store {
     /// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
     pub fn layer_gains(&self, key: LayerKey, room: MergeRoom, note: impl FnMut(SnapSeq, Gain)) {
         layer_gains(&self.state, key, room, note);
+    }
+
+    /// Hashes what [`Self::layer_gains`] reads of a family in a group, without a visit to any layer.
+    pub fn hash_family(&self, pg: PgId, family: FamilyKey, hasher: &mut impl Hasher) {
+        hash_family(&self.state, pg, family, hasher);
     }
 
     /// The uncompressed bytes of each family in each group, in order from `from` on.

@@ -207,6 +207,11 @@ impl ChunkTable {
         }
     }
 
+    /// Counts of all packs and stripes.
+    pub(crate) fn cold_figures(&self) -> [u64; 4] {
+        [self.totals.packs, self.totals.containers, self.totals.cold_units, self.totals.stripes]
+    }
+
     /// The entry `seq` of a client changes the layer, which it may have created.
     pub(crate) fn note_client_write(&mut self, pg: PgId, key: LayerKey, seq: Seq, is_new: bool) {
         let family = self.groups.get_mut(&pg).and_then(|group| group.families.get_mut(&family_of(key)));

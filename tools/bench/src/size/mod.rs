@@ -165,11 +165,14 @@ mod tests {
     };
 
     #[test]
-    fn every_case_runs_to_its_end() {
-        let mut filled = None;
+    fn every_case_meets_its_criteria_at_a_small_size() {
+        let (mut filled, mut missed) = (None, Vec::new());
         for case in SHARED.into_iter().chain(SINGLE) {
-            measure(case, SMALL, &mut filled).context(case.0).unwrap();
+            let figures = measure(case, SMALL, &mut filled).context(case.0).unwrap();
+            let unmet = figures.into_iter().filter(|figure| !figure.is_met());
+            missed.extend(unmet.map(|figure| format!("{}: {} is {}", case.0, figure.criterion, figure.value)));
         }
+        assert!(missed.is_empty(), "{missed:#?}");
     }
 
     #[test]

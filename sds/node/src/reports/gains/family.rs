@@ -1,11 +1,12 @@
 //! Measures the gains of one family from a sample of its layers. A small family is measured whole.
 
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::Gain;
 use mdm_api::ids::{DeviceId, PgId};
-use sds_api::block::{ChunkId, LayerKey};
+use sds_api::block::{CHUNK_AUS, ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 use sds_api::merge::MergeRoom;
 use sds_store::store::Store;
@@ -60,6 +61,23 @@ impl FamilySample {
         Some(Self { key, groups, next_chunk: 0, stride, passed: 0, sampled: 0, gains: BTreeMap::new() })
     }
 
+    pub(super) fn key(&self) -> FamilyKey {
+        self.key
+    }
+
+    /// Hashes what its measurement would read of it. Call this before the first sample.
+    pub(super) fn hash(&self, state: &State, hasher: &mut impl Hasher) {
+        for &(pg, device) in &self.groups {
+            let room = room(state, device);
+            let may_grow =
+                [[true, false], [true, true]].map(|are_packed| room.allows_growth(CHUNK_AUS as u64, are_packed));
+            (self.key, pg, device, state.devices.open_count(device), may_grow).hash(hasher);
+            if let Some(store) = store(state, device) {
+                store.hash_family(pg, self.key, hasher);
+            }
+        }
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.groups.is_empty()
     }
@@ -99,13 +117,13 @@ impl FamilySample {
         (count == ahead).then_some(LayerKey { chunk: ChunkId { vtree: self.key.0, index }, snap_seq: self.key.1 })
     }
 
-    /// Its layer, and the gains of the whole family by the older layer of each pair, in order.
-    pub(super) fn finish(self) -> (SnapSeq, Vec<(SnapSeq, Gain)>) {
+    /// The gains of the whole family by the older layer of each pair, in order.
+    pub(super) fn finish(self) -> Vec<(SnapSeq, Gain)> {
         let scale = |sum: i64| (i128::from(sum) * i128::from(self.passed) / i128::from(self.sampled.max(1))) as i64;
         let gains = self.gains.iter().filter(|(_, gain)| **gain != Gain::default());
         let gains =
             gains.map(|(older, gain)| (*older, Gain { bytes: scale(gain.bytes), records: scale(gain.records) }));
-        (self.key.1, gains.collect())
+        gains.collect()
     }
 }
 
@@ -167,7 +185,7 @@ mod tests {
                 }
             }
             assert_eq!(family.sampled, 2048);
-            let (_, gain) = family.finish().1[0];
+            let (_, gain) = family.finish()[0];
             assert!(
                 gain.freed_records() == CHUNKS && gain.freed_bytes().abs_diff(CHUNKS / 4) < CHUNKS / 40,
                 "{gain:?}"

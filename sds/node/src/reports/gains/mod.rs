@@ -6,7 +6,7 @@ mod round;
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::gain::GainReport;
 
-use self::round::Round;
+use self::round::{Results, Round};
 use super::layer_use::{AGAIN_MS, TOLD_AGAIN_MS, TOLD_MS};
 use crate::state::State;
 
@@ -15,7 +15,8 @@ pub(crate) struct Gains {
     round: Option<Round>,
     /// When the last round began, under which map, and how much the devices had written then.
     begun: Option<(Nanos, Revision, u64)>,
-    /// The result of the last round.
+    /// The result of the last round, by family and as reports.
+    results: Results,
     batches: Vec<GainReport>,
     /// The batch that is being reported, and since when. It lies beyond the last one between two reports.
     told: usize,
@@ -47,7 +48,7 @@ impl Gains {
                 (self.told, self.told_since) = (self.told + 1, now);
             }
         } else if let Some(round) = self.round.take_if(|round| round.is_done()) {
-            self.batches = round.into_batches();
+            (self.batches, self.results) = round.finish();
             self.tell(now);
         } else if !self.batches.is_empty() && (self.is_wanted || now.ms_since(self.told_since) >= TOLD_AGAIN_MS) {
             self.tell(now);
@@ -68,7 +69,7 @@ impl Gains {
             return;
         }
         self.begun = Some((now, state.map().revision(), written));
-        self.round = Round::begin(state);
+        self.round = Round::begin(state, std::mem::take(&mut self.results));
         if self.round.is_none() {
             self.batches = Vec::new();
         }

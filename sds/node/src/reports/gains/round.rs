@@ -1,10 +1,15 @@
 //! One measurement of all trees that have snapshots, family by family, in the groups that this server leads.
+//!
+//! The gains of a family depend only on its own layers and on older ones of its tree. If none of those has changed, the round takes
+//! the result of the last one, and visits no layer.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use mdm_api::epoch::SnapSeq;
-use mdm_api::gain::{Gain, GainReport, GainScope, LayerPair};
+use mdm_api::gain::{Gain, GainReport, GainScope};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
+use sds_api::listing::FamilyKey;
 
 use super::family::{FamilySample, GROUP_COST, VISIT_COST, combine, store};
 use crate::state::State;
@@ -21,21 +26,36 @@ const FAMILY_PAIRS_MIN: usize = 3;
 const FAMILY_PAIRS_MAX: usize = 128;
 const BATCH_PAIRS: usize = 512;
 
+/// The results of a round.
+#[derive(Default)]
+pub(super) struct Results(BTreeMap<FamilyKey, Measured>);
+
+/// The result for one family.
+struct Measured {
+    /// The hash of all that it depends on.
+    inputs: u64,
+    /// By the older layer of each pair.
+    gains: Box<[(SnapSeq, Gain)]>,
+    is_coarse: bool,
+}
+
 pub(super) struct Round {
     /// The trees that are left, each with its pool and its next layer.
     trees: BTreeMap<VtreeId, (StoragePoolId, SnapSeq)>,
     groups: BTreeMap<StoragePoolId, Vec<(PgId, DeviceId)>>,
     family: Option<FamilySample>,
+    /// Has hashed the families of the current tree so far.
+    inputs: DefaultHasher,
+    earlier: Results,
+    results: Results,
     family_samples: u64,
     family_pairs: usize,
     scope: GainScope,
-    full_batches: Vec<GainReport>,
-    batch: GainReport,
 }
 
 impl Round {
     /// `None` if there is no snapshot.
-    pub(super) fn begin(state: &State) -> Option<Self> {
+    pub(super) fn begin(state: &State, earlier: Results) -> Option<Self> {
         let (mut trees, mut scope, mut snapshots) = (BTreeMap::new(), GainScope::default(), 0);
         for snapshot in state.map().volumes().filter(|volume| volume.snapshot_origin().is_some()) {
             trees.insert(snapshot.vtree, (snapshot.pool, SnapSeq(0)));
@@ -55,11 +75,12 @@ impl Round {
             trees,
             groups,
             family: None,
+            inputs: DefaultHasher::new(),
+            earlier,
+            results: Results::default(),
             family_samples,
             family_pairs: (PAIRS / snapshots / servers).clamp(FAMILY_PAIRS_MIN, FAMILY_PAIRS_MAX),
             scope,
-            full_batches: Vec::new(),
-            batch: GainReport::default(),
         })
     }
 
@@ -70,40 +91,61 @@ impl Round {
     /// Does one slice of the work.
     pub(super) fn advance(&mut self, state: &State) {
         let mut cost = 0;
-        while let Some(mut tree) = self.trees.first_entry().filter(|_| cost < SLICE_COST) {
-            let (vtree, (pool, next)) = (*tree.key(), *tree.get());
+        while let Some((&vtree, &(pool, next))) = self.trees.first_key_value().filter(|_| cost < SLICE_COST) {
             if let Some(family) = self.family.take_if(|family| family.is_done()) {
-                let (layer, mut gains) = family.finish();
-                tree.insert((pool, layer.next()));
-                let own = gains.pop_if(|(older, _)| *older == layer);
-                self.scope.is_coarse |= combine(&mut gains, self.family_pairs);
-                gains.into_iter().chain(own).for_each(|(older, gain)| self.push((vtree, layer, older), gain));
+                self.end_family(family);
             } else if let Some(family) = &mut self.family {
                 cost += family.advance(state);
             } else {
-                let groups = self.groups.get(&pool).map_or(&[][..], Vec::as_slice);
-                cost += GROUP_COST * (1 + groups.len() as u64);
-                self.family = FamilySample::first_from(state, groups, (vtree, next), self.family_samples);
-                if self.family.is_none() {
-                    tree.remove();
-                }
+                cost += self.begin_family(state, pool, (vtree, next));
             }
         }
     }
 
-    fn push(&mut self, pair: LayerPair, gain: Gain) {
-        if self.batch.gains.len() == BATCH_PAIRS {
-            self.batch.next = Some(pair);
-            self.full_batches.push(std::mem::take(&mut self.batch));
-            self.batch.from = pair;
+    /// Goes on to the first family of a tree from `from` on, or else ends the tree. Returns the cost.
+    fn begin_family(&mut self, state: &State, pool: StoragePoolId, from: FamilyKey) -> u64 {
+        let groups = self.groups.get(&pool).map_or(&[][..], Vec::as_slice);
+        if let Some(family) = FamilySample::first_from(state, groups, from, self.family_samples) {
+            let key = family.key();
+            self.trees.insert(key.0, (pool, key.1.next()));
+            family.hash(state, &mut self.inputs);
+            (self.family_samples.ilog2(), self.family_pairs).hash(&mut self.inputs);
+            match self.earlier.0.remove(&key).filter(|earlier| earlier.inputs == self.inputs.finish()) {
+                Some(unchanged) => drop(self.results.0.insert(key, unchanged)),
+                None => self.family = Some(family),
+            }
+        } else {
+            self.trees.remove(&from.0);
+            self.inputs = DefaultHasher::new();
         }
-        self.batch.gains.push((pair, gain));
+        GROUP_COST * (1 + groups.len() as u64)
     }
 
-    pub(super) fn into_batches(self) -> Vec<GainReport> {
-        let mut batches = self.full_batches;
-        batches.push(self.batch);
-        batches.iter_mut().for_each(|batch| batch.scope.clone_from(&self.scope));
-        batches
+    fn end_family(&mut self, family: FamilySample) {
+        let key = family.key();
+        let mut gains = family.finish();
+        let own = gains.pop_if(|(older, _)| *older == key.1);
+        let is_coarse = combine(&mut gains, self.family_pairs);
+        let gains = gains.into_iter().chain(own).collect();
+        self.results.0.insert(key, Measured { inputs: self.inputs.finish(), gains, is_coarse });
+    }
+
+    /// The reports, and what the next round begins with.
+    pub(super) fn finish(self) -> (Vec<GainReport>, Results) {
+        let scope = GainScope { is_coarse: self.results.0.values().any(|family| family.is_coarse), ..self.scope };
+        let empty = || GainReport { scope: scope.clone(), ..GainReport::default() };
+        let (mut batches, mut batch) = (Vec::new(), empty());
+        for (&(vtree, layer), family) in &self.results.0 {
+            for &(older, gain) in &family.gains {
+                let pair = (vtree, layer, older);
+                if batch.gains.len() == BATCH_PAIRS {
+                    batches.push(GainReport { next: Some(pair), ..batch });
+                    batch = GainReport { from: pair, ..empty() };
+                }
+                batch.gains.push((pair, gain));
+            }
+        }
+        batches.push(batch);
+        (batches, self.results)
     }
 }

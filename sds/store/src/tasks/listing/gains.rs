@@ -1,9 +1,13 @@
 //! What dropping a layer, or merging it with older ones, would free. This reads only the index.
 
+use std::hash::{Hash, Hasher};
+
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::Gain;
-use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, LayerKey};
+use mdm_api::ids::PgId;
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
+use sds_api::listing::FamilyKey;
 use sds_api::merge::{LayerMaps, MergeRoom, segment_space};
 
 use crate::journal::record::NO_AU;
@@ -87,6 +91,19 @@ impl Shape {
             records: i64::from(!is_lowest || !self.maps.present.is_empty()),
         }
     }
+}
+
+/// Hashes figures that change whenever the shapes of a family's layers in a group do, or what those layers can see.
+pub(crate) fn hash_family(state: &State, pg: PgId, key: FamilyKey, hasher: &mut impl Hasher) {
+    let Some(family) = state.table.group(pg).and_then(|group| group.families.get(&key)) else { return };
+    (family.layers(), family.bytes, family.written, state.branches.ancestors(key)).hash(hasher);
+    state
+        .space
+        .reservations()
+        .covers(LayerKey { chunk: ChunkId { vtree: key.0, index: 0 }, snap_seq: key.1 })
+        .hash(hasher);
+    // Compression and coding change shapes without a write. They are counted only for the whole device.
+    state.table.cold_figures().hash(hasher);
 }
 
 /// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
