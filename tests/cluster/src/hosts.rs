@@ -6,16 +6,13 @@
 //! Everything else is the real thing.
 
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::document::{Action, EVERY_HOST, Step};
+use crate::host::{Host, Link, Mounts, complain, end_processes, ip};
 use crate::init::Init;
 use crate::shell;
 
@@ -86,11 +83,10 @@ set -euo pipefail
 exec nsenter --target "$(cat "/run/hosts/$1")" --mount --net -- bash -c "${*:2}"
 "#;
 
-struct Host {
+/// A host as the guides expect it.
+struct Furnished {
     name: String,
-    namespace: String,
-    /// Keeps the mount namespace alive.
-    holder: Child,
+    host: Host,
     /// Its `/run/host`, seen from outside.
     run: PathBuf,
     init: Option<Init>,
@@ -100,11 +96,7 @@ struct Host {
 pub struct Hosts {
     folder: tempfile::TempDir,
     bridge: String,
-    hosts: Vec<Host>,
-}
-
-fn ip(arguments: &[&str]) -> anyhow::Result<()> {
-    shell::succeed("ip", arguments).map(drop)
+    hosts: Vec<Furnished>,
 }
 
 fn executable(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -137,32 +129,15 @@ impl Hosts {
 
     fn add(&mut self, index: usize, name: &str, address: &str, programs: &Path) -> anyhow::Result<()> {
         let namespace = format!("{}-{name}", self.bridge);
-        let outer = format!("{}v{index}", self.bridge.trim_start_matches("ash"));
+        let port = format!("{}v{index}", self.bridge.trim_start_matches("ash"));
         let home = self.folder.path().join(name);
         let run = home.join("run");
         std::fs::create_dir_all(&run).context("cannot make a folder")?;
-        ip(&["netns", "add", &namespace])?;
-        // From here on the host is ours to take down.
-        let holder = Command::new("nsenter")
-            .arg(format!("--net=/run/netns/{namespace}"))
-            .args(["--", "unshare", "--mount", "--propagation", "private", "sleep", "infinity"])
-            .stdin(Stdio::null())
-            .process_group(0)
-            .spawn()
-            .context("cannot run nsenter")?;
-        let pid = holder.id();
-        self.hosts.push(Host { name: name.to_owned(), namespace: namespace.clone(), holder, run, init: None });
-        ip(&["link", "add", &outer, "type", "veth", "peer", "name", "eth0", "netns", &namespace])?;
-        ip(&["link", "set", &outer, "master", &self.bridge, "up"])?;
-        ip(&["-n", &namespace, "addr", "add", &format!("{address}/24"), "dev", "eth0"])?;
-        ip(&["-n", &namespace, "link", "set", "eth0", "up"])?;
-        ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
-        // The holder runs `unshare` for a moment before it is `sleep` in its own namespace.
-        shell::wait_until("the host has its mount namespace", Duration::from_secs(10), || {
-            let link = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
-            let command = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-            Ok(command.trim() == "sleep" && link(&pid.to_string()) != link("self"))
-        })?;
+        let link = Link { namespace: namespace.clone(), port };
+        link.create(&self.bridge, address)?;
+        let host = Host::create(name, Some(link), Mounts::Private)?;
+        let pid = host.pid();
+        self.hosts.push(Furnished { name: name.to_owned(), host, run, init: None });
         std::fs::write(self.folder.path().join("hosts").join(name), pid.to_string()).context("cannot note a host")?;
         self.furnish(name, &home, programs)?;
         if let Some(host) = self.hosts.last_mut() {
@@ -187,8 +162,6 @@ impl Hosts {
                  mount -t overlay overlay -o lowerdir={folder},upperdir={home}/layers/{index}/upper,workdir={home}/layers/{index}/work {folder}\n"
             ));
         }
-        // The links to volumes. This machine may have volumes of the same names.
-        script.push_str("for links in /dev/ashlar /dev/disk; do mkdir -p $links; mount -t tmpfs tmpfs $links; done\n");
         // Devices of the guide are files of some size: they lie on this machine's disk, not in memory.
         script.push_str(&format!("mkdir -p {home}/data /var/lib/ashlar\nmount --bind {home}/data /var/lib/ashlar\n"));
         script.push_str(&format!("mount --bind {home}/run /run/host\nmount --bind {all}/hosts /run/hosts\n"));
@@ -204,7 +177,7 @@ impl Hosts {
         self.type_on(name, &script).map(drop)
     }
 
-    fn host(&self, name: &str) -> anyhow::Result<&Host> {
+    fn host(&self, name: &str) -> anyhow::Result<&Furnished> {
         self.hosts.iter().find(|host| host.name == name).with_context(|| format!("there is no host {name}"))
     }
 
@@ -212,11 +185,10 @@ impl Hosts {
     pub fn type_on(&self, name: &str, lines: &str) -> anyhow::Result<String> {
         let host = self.host(name)?;
         let script = format!("set -euo pipefail\nif [ -d /run/programs ]; then cd /run/programs; fi\n{lines}");
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &host.holder.id().to_string(), "--mount", "--net", "--", "bash", "-c", &script]);
+        let mut command = host.host.inside("bash");
+        command.args(["-c", &script]);
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("/run/stand-ins:/usr/local/bin:{path}")).env("HOME", "/run/home");
-        command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
         // The caller's variables may lead to a real system.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ASHLAR_")) {
             command.env_remove(name);
@@ -272,50 +244,12 @@ impl Hosts {
         }
     }
 
-    /// Everything that runs on the hosts but their keepers: daemons, and what outlives them.
-    fn daemons(&self) -> Vec<Pid> {
-        let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
-        let keepers: Vec<String> = self.hosts.iter().map(|host| host.holder.id().to_string()).collect();
-        // A host that was not finished may still be in this machine's namespace, where nothing is ours to end.
-        let Some(machine) = namespace("self") else { return Vec::new() };
-        let own = keepers.iter().filter_map(|holder| namespace(holder)).filter(|own| *own != machine);
-        let own: Vec<PathBuf> = own.collect();
-        let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-        let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let there = names.filter(|name| !keepers.contains(name) && namespace(name).is_some_and(|ns| own.contains(&ns)));
-        there.filter_map(|name| name.parse().ok()).filter_map(Pid::from_raw).collect()
-    }
-
     fn take_down(&mut self) {
-        let complain = |error: anyhow::Error| eprintln!("cluster: {error:#}");
         self.hosts.iter_mut().for_each(|host| drop(host.init.take()));
-        for signal in [Signal::TERM, Signal::KILL] {
-            let daemons = self.daemons();
-            for pid in &daemons {
-                // Those that are gone already are fine.
-                let _gone = kill_process(*pid, signal);
-            }
-            let ended = shell::wait_at_most("the daemons have ended", Duration::from_secs(10), || {
-                Ok(daemons.iter().all(|pid| !is_alive(*pid)))
-            });
-            if ended.is_ok() {
-                break;
-            }
-        }
-        for host in &mut self.hosts {
-            if let Err(error) = host.holder.kill().and_then(|()| host.holder.wait()) {
-                complain(error.into());
-            }
-            ip(&["netns", "del", &host.namespace]).unwrap_or_else(complain);
-        }
+        end_processes(|| self.hosts.iter().flat_map(|host| host.host.processes(None)).collect());
+        self.hosts.iter_mut().for_each(|host| host.host.remove());
         ip(&["link", "del", &self.bridge]).unwrap_or_else(complain);
     }
-}
-
-/// True unless it is gone or only waits for its parent to notice.
-fn is_alive(pid: Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
 
 impl Drop for Hosts {

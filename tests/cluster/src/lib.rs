@@ -43,6 +43,7 @@ pub mod file_system;
 pub mod fio;
 pub mod gaps;
 pub mod history;
+pub mod host;
 pub mod hostile;
 pub mod hosts;
 mod init;

@@ -5,18 +5,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use mdm_api::epoch::{Nanos, SnapSeq};
 use random::Random;
+use rig::Medium;
+use rig::disk::Disk;
 use sds_api::answer::Answer;
 use sds_api::block::{BlockRange, LayerKey};
-use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
 use sds_api::store::{Request, Token};
 use sds_store::action::Action;
 use sds_store::event::Event;
-use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest};
-use sds_store::open::{OpenParameters, Opener};
+use sds_store::open::OpenParameters;
 use sds_store::store::Store;
 
 const SIZE: u64 = 8 << 20;
@@ -111,39 +110,15 @@ fn refresh(page: &mut [u8], kind: u8, crcs: &BTreeMap<(u8, u64, u64), u32>) {
     }
 }
 
-fn carry_out(pages: &mut Pages, request: DiskRequest) -> DiskDone {
-    let result = match request.op {
-        DiskOp::Read { offset, length } if offset + u64::from(length) <= SIZE => {
-            let mut buffer = AlignedBuf::zeroed(length as usize);
-            for (number, at) in (offset / PAGE as u64..).zip(buffer.as_chunks_mut::<PAGE>().0) {
-                if let Some(page) = pages.get(&number) {
-                    at.copy_from_slice(page);
-                }
-            }
-            Ok(buffer.freeze())
-        }
-        DiskOp::Read { .. } => Err(DiskError::Io),
-        DiskOp::Write { offset, buffers, .. } => {
-            let all = buffers.concat();
-            for (number, page) in (offset / PAGE as u64..).zip(all.as_chunks::<PAGE>().0) {
-                pages.insert(number, page.to_vec());
-            }
-            Ok(Bytes::new())
-        }
-        DiskOp::Flush | DiskOp::Discard { .. } => Ok(Bytes::new()),
-    };
-    DiskDone { id: request.id, result }
-}
-
 /// Asks a store and carries out what it wants until it has nothing more to do.
-fn ask(store: &mut Store, pages: &mut Pages, request: Request) -> Option<Answer> {
+fn ask(store: &mut Store, disk: &mut Disk, request: Request) -> Option<Answer> {
     let mut queue = VecDeque::from([Event::Request { token: Token(1), request }]);
     let (mut out, mut answer) = (Vec::new(), None);
     while let Some(event) = queue.pop_front() {
         store.step(Nanos(1), event, &mut out);
         for output in out.drain(..) {
             match output {
-                Action::Disk(request) => queue.push_back(Event::Disk(carry_out(pages, request))),
+                Action::Disk(request) => queue.push_back(Event::Disk(disk.at_once(request))),
                 Action::Done { token: Token(1), result } => answer = result.ok(),
                 Action::Done { .. }
                 | Action::WantState { .. }
@@ -160,28 +135,17 @@ fn ask(store: &mut Store, pages: &mut Pages, request: Request) -> Option<Answer>
 
 /// Opens it, and reads what it says that it has.
 pub fn check(bytes: &[u8]) {
-    let mut pages = pages_of(bytes);
-    let mut opener = Opener::new(OpenParameters { size_bytes: SIZE, ..OpenParameters::default() });
-    let mut queue = Vec::new();
-    opener.start(&mut queue).expect("large enough for super blocks");
-    let mut queue = VecDeque::from(queue);
-    let mut more = Vec::new();
-    let opened = loop {
-        let request = queue.pop_front().expect("an opening ends with a result");
-        if let Some(result) = opener.step(carry_out(&mut pages, request), &mut more) {
-            break result;
-        }
-        queue.extend(more.drain(..));
-    };
-    let Ok(mut opened) = opened else { return };
+    let mut disk = Disk::blank(SIZE);
+    pages_of(bytes).into_iter().for_each(|(number, page)| disk.overwrite(number * PAGE as u64, &page));
+    let Ok(mut opened) = disk.open(OpenParameters { size_bytes: SIZE, ..OpenParameters::default() }) else { return };
     for group in opened.recovered.pgs {
-        let Some(Answer::Chunks(chunks)) = ask(&mut opened.store, &mut pages, Request::ListChunks { pg: group.pg })
+        let Some(Answer::Chunks(chunks)) = ask(&mut opened.store, &mut disk, Request::ListChunks { pg: group.pg })
         else {
             continue;
         };
         for (layer, _) in chunks.into_iter().take(4) {
             let newest = LayerKey { snap_seq: SnapSeq(u64::MAX), ..layer };
-            ask(&mut opened.store, &mut pages, Request::Read { layer: newest, blocks: BlockRange::WHOLE });
+            ask(&mut opened.store, &mut disk, Request::Read { layer: newest, blocks: BlockRange::WHOLE });
         }
     }
 }

@@ -1,11 +1,9 @@
 //! Clocks of hosts: each runs at its own rate, within 5 % of true time, from its own start.
 
 use mdm_api::epoch::Nanos;
+/// The simulator's `Time` is true time, which no host knows.
+pub use rig::{MS, Time};
 
-/// Nanoseconds of true time, which only the simulator knows.
-pub type Time = u64;
-/// A millisecond.
-pub const MS: Time = 1_000_000;
 pub const SECOND: Time = 1_000 * MS;
 /// The rate of a clock that is right.
 pub const RATE_TRUE: u64 = 1_000_000;

@@ -494,7 +494,7 @@ impl Story {
             return Ok(Vec::new());
         }
         if what == "doubles" {
-            self.world.change_disk(node, 0, |slot| slot.disk.grow(slot.disk.size()));
+            self.world.change_disk(node, 0, |slot| slot.disk.resize(2 * slot.disk.size()));
             return Ok(Vec::new());
         }
         let speeds = [("slows", 1500), ("crawls", 30_000), ("speeds-up", 1)];

@@ -81,7 +81,7 @@ fn create_disks(system: &System, folder: &Path, arguments: &Arguments) -> anyhow
     ensure!(paths.len() == 2, "the data server knows {} disks, not two", paths.len());
     let mut layers = 0;
     for path in paths {
-        let opened = device::open(&mut device::Device::open(path, path.metadata()?.len())?)?;
+        let opened = device::open(&mut device::in_file(path, path.metadata()?.len())?)?;
         let block = opened.store.super_block();
         std::fs::remove_file(path)?;
         let identity = (block.system, block.device, block.incarnation);

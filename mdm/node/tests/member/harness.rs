@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::audit::AuditLine;
-use mdm_api::command::{AdminCommand, NewAuthority};
+use mdm_api::command::AdminCommand;
 use mdm_api::control::{JoinRole, LOG_RULES, PeerRole, Request, RequestError, Response};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::ErrorCode;
-use mdm_api::ids::{MdmId, SystemId};
+use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::map::MapDelta;
 use mdm_api::map_parts::joined;
@@ -16,13 +16,11 @@ use mdm_api::model::{MdmRole, UserRole};
 use mdm_core::events::Receiver;
 use mdm_node::{
     Action, Certificate, Clock, ConnectionId, CreateSystem, DirectoryAnswer, Event, Node, Notice, Person, RequestKey,
-    first_mdm_id, join_secret_hash,
+    first_mdm_id,
 };
-use mdm_raft::{FileOp, Settings, StoreId, recover};
-
-pub const SYSTEM: SystemId = SystemId(0x0123_4567_89ab_cdef);
-/// That of the system's first token, for hosts.
-pub const JOIN_SECRET: &str = "invited";
+use mdm_raft::{Settings, StoreId, recover};
+pub use rig_mdm::{JOIN_SECRET, SYSTEM, create_system};
+use rig_mdm::{Process, Served};
 
 /// What a caller got.
 #[derive(Debug, Clone)]
@@ -36,9 +34,20 @@ pub enum Got {
 }
 
 pub struct Member {
-    pub node: Option<Node>,
-    pub files: BTreeMap<String, Vec<u8>>,
+    process: Option<Process>,
+    /// What its last process has left.
+    files: BTreeMap<String, Bytes>,
     pub halted: Option<String>,
+}
+
+impl Member {
+    fn new(node: Node) -> Self {
+        Self { process: Some(Process::new(node, &BTreeMap::new())), files: BTreeMap::new(), halted: None }
+    }
+
+    fn node_mut(&mut self) -> Option<&mut Node> {
+        self.process.as_mut().map(|process| &mut process.node)
+    }
 }
 
 pub struct World {
@@ -66,22 +75,6 @@ pub struct World {
     network: VecDeque<(MdmId, MdmId, Bytes)>,
     seeds: u64,
     next: u64,
-}
-
-pub fn create_system() -> CreateSystem {
-    CreateSystem {
-        system: SYSTEM,
-        name: "s".to_owned(),
-        authority_certificate_pem: "certificate".to_owned(),
-        authority_key_pem: "key".to_owned(),
-        mdm_name: "mdm1".to_owned(),
-        mdm_address: "h1:6611".to_owned(),
-        mdm_peer_address: "h1:9011".to_owned(),
-        mdm_store_id: 101,
-        admin_password_hash: "$argon2id$hash".to_owned(),
-        join_token_hash: join_secret_hash(JOIN_SECRET),
-        log_rules: LOG_RULES,
-    }
 }
 
 impl World {
@@ -117,7 +110,7 @@ impl World {
         let id = first_mdm_id(SYSTEM);
         let mut actions = Vec::new();
         let node = Node::create(world.settings(id), create, world.clock(), &mut actions).unwrap();
-        world.members.insert(id, Member { node: Some(node), files: BTreeMap::new(), halted: None });
+        world.members.insert(id, Member::new(node));
         world.carry_out(id, actions);
         world.run(2000);
         world
@@ -143,9 +136,7 @@ impl World {
 
     pub fn clock(&mut self) -> Clock {
         self.seeds += 1;
-        let mut seed = [7; 32];
-        seed[..8].copy_from_slice(&self.seeds.to_le_bytes());
-        Clock { now: self.now, wall_s: 1_700_000_000 + self.now.0 / 1_000_000_000, seed }
+        rig_mdm::clock(self.now, self.seeds)
     }
 
     fn clock_of(&mut self, id: MdmId) -> Clock {
@@ -185,18 +176,18 @@ impl World {
         let mut actions = Vec::new();
         let settings = self.settings(id);
         let node = Node::join(settings, StoreId(store_id), self.clock(), &mut actions).unwrap();
-        self.members.insert(id, Member { node: Some(node), files: BTreeMap::new(), halted: None });
+        self.members.insert(id, Member::new(node));
         self.carry_out(id, actions);
         id
     }
 
     pub fn node(&self, id: MdmId) -> &Node {
-        self.members[&id].node.as_ref().expect("it runs")
+        &self.members[&id].process.as_ref().expect("it runs").node
     }
 
     /// The one that leads with a current state, among those that are not cut off.
     pub fn leader(&self) -> Option<MdmId> {
-        let leads = |id: &MdmId| self.members[id].node.as_ref().is_some_and(|node| node.stats().leads);
+        let leads = |id: &MdmId| self.members[id].process.as_ref().is_some_and(|process| process.node.stats().leads);
         let mut leaders: Vec<MdmId> =
             self.members.keys().filter(|id| !self.cut.contains(id) && leads(id)).copied().collect();
         leaders.sort_by_key(|id| std::cmp::Reverse(self.node(*id).stats().term));
@@ -205,18 +196,21 @@ impl World {
 
     /// The process dies; its disk stays.
     pub fn kill(&mut self, id: MdmId) {
-        self.members.get_mut(&id).expect("a member").node = None;
+        let member = self.members.get_mut(&id).expect("a member");
+        if let Some(process) = member.process.take() {
+            member.files = process.kill();
+        }
     }
 
     /// It starts again from its disk.
     pub fn start(&mut self, id: MdmId) {
-        let files: BTreeMap<String, Bytes> =
-            self.members[&id].files.iter().map(|(name, bytes)| (name.clone(), Bytes::from(bytes.clone()))).collect();
+        self.kill(id);
+        let files = self.members[&id].files.clone();
         let recovered = recover(&files).unwrap().expect("there is a log");
         let settings = self.settings(id);
         let mut actions = Vec::new();
         let node = Node::open(settings, recovered, self.clock_of(id), &mut actions).unwrap();
-        self.members.get_mut(&id).expect("a member").node = Some(node);
+        self.members.get_mut(&id).expect("a member").process = Some(Process::new(node, &files));
         self.carry_out(id, actions);
     }
 
@@ -225,7 +219,7 @@ impl World {
         let settings = self.settings(id);
         let mut actions = Vec::new();
         let node = Node::join(settings, StoreId(4711), self.clock(), &mut actions).expect("a new log");
-        self.members.insert(id, Member { node: Some(node), files: BTreeMap::new(), halted: None });
+        self.members.insert(id, Member::new(node));
         self.carry_out(id, actions);
     }
 
@@ -259,19 +253,23 @@ impl World {
     pub fn step(&mut self, id: MdmId, event: Event) {
         let clock = self.clock_of(id);
         let mut actions = Vec::new();
-        let Some(node) = self.members.get_mut(&id).and_then(|member| member.node.as_mut()) else { return };
+        let Some(node) = self.members.get_mut(&id).and_then(Member::node_mut) else { return };
         node.step(clock, event, &mut actions);
         self.carry_out(id, actions);
     }
 
     fn carry_out(&mut self, id: MdmId, actions: Vec<Action>) {
         for action in actions {
-            match action {
-                Action::Persist { id: batch, ops } => {
-                    let files = &mut self.members.get_mut(&id).expect("a member").files;
-                    ops.into_iter().for_each(|op| execute(files, op));
-                    self.step(id, Event::Persisted(batch));
+            // A member that has halted carries out nothing more.
+            let Some(process) = self.members.get_mut(&id).and_then(|member| member.process.as_mut()) else { return };
+            let action = match process.carry_out(action) {
+                Served::Elsewhere(action) => action,
+                Served::Here(event) => {
+                    self.answer_member(id, event);
+                    continue;
                 }
+            };
+            match action {
                 Action::SendPeer { to, bytes, .. } => self.network.push_back((id, to, bytes)),
                 Action::Respond { key, result } => {
                     let is_login = matches!(result.as_deref(), Ok(Response::LoggedIn { .. }));
@@ -281,37 +279,16 @@ impl World {
                     self.give(id, key.connection, Got::Answer(key.id, result));
                 }
                 Action::HeartbeatAck { connection, .. } => self.give(id, connection, Got::Ack),
-                Action::Digest(order) => {
-                    let index = order.index;
-                    let digest = if self.diverged == Some(id) { [0; 32] } else { order.digest() };
-                    self.step(id, Event::Digested { index, digest });
-                }
-                Action::Save(order) => self.step(id, Event::Saved { index: order.index, state: order.run() }),
                 Action::Push { connection, delta } => self.push(id, connection, delta),
                 Action::PushParts { connection, parts, rest } => self.push(id, connection, joined(&parts, rest)),
                 Action::Close { connection, error } => self.give(id, connection, Got::Closed(error.code)),
-                Action::CheckPassword { key, user, password, .. } => {
-                    let right = user.is_some() && password == "right";
-                    let event = Event::PasswordChecked { key, user, right };
-                    match self.check_ms {
-                        0 => self.step(id, event),
-                        ms => self.checks.push((self.now.plus_ms(ms), id, event)),
-                    }
-                }
                 Action::Sign(order) => {
                     let certificate = Certificate { serial: order.serial, until_s: order.until_s };
                     self.give(id, order.key.connection, Got::Sign(order.role, certificate));
                 }
-                Action::MakeAuthority { key, request_id, number, .. } => {
-                    let [certificate_pem, key_pem, cross_pem] =
-                        ["certificate", "key", "cross"].map(|part| format!("{part} {number}"));
-                    let authority = Ok(Box::new(NewAuthority { number, certificate_pem, key_pem, cross_pem }));
-                    self.step(id, Event::AuthorityMade { key, request_id, authority });
-                }
                 Action::Halt { reason } => {
-                    let member = self.members.get_mut(&id).expect("a member");
-                    (member.halted, member.node) = (Some(reason), None);
-                    return;
+                    self.kill(id);
+                    self.members.get_mut(&id).expect("a member").halted = Some(reason);
                 }
                 Action::AskDirectory { key, name, password } => {
                     let person = || Person { name: name.to_lowercase(), role: UserRole::Administrator };
@@ -340,7 +317,21 @@ impl World {
                 Action::Notice(Notice::Audit(line)) => self.audited.push(*line),
                 Action::JoinToken { key, secret, .. } => self.give(id, key.connection, Got::Token(secret)),
                 Action::Peers(_) | Action::TestReceivers { .. } | Action::Notice(_) => {}
+                other => panic!("no test expects {other:?}"),
             }
+        }
+    }
+
+    /// Gives a member the result of its own work, which a test may have made wrong or late.
+    fn answer_member(&mut self, id: MdmId, event: Event) {
+        match event {
+            Event::Digested { index, .. } if self.diverged == Some(id) => {
+                self.step(id, Event::Digested { index, digest: [0; 32] });
+            }
+            Event::PasswordChecked { .. } if self.check_ms > 0 => {
+                self.checks.push((self.now.plus_ms(self.check_ms), id, event));
+            }
+            _ => self.step(id, event),
         }
     }
 
@@ -379,13 +370,13 @@ impl World {
 
     /// All members send events there.
     pub fn send_entries_to(&mut self, to: Receiver) {
-        let nodes = self.members.values_mut().filter_map(|member| member.node.as_mut());
+        let nodes = self.members.values_mut().filter_map(Member::node_mut);
         nodes.for_each(|node| node.send_entries_to(vec![to]));
     }
 
     /// All members ask a directory for people who have no account.
     pub fn use_directory(&mut self) {
-        self.members.values_mut().filter_map(|member| member.node.as_mut()).for_each(Node::use_directory);
+        self.members.values_mut().filter_map(Member::node_mut).for_each(Node::use_directory);
     }
 
     /// A connection of `admin`.
@@ -444,17 +435,5 @@ impl World {
     pub fn pushes(&self, member: MdmId, connection: ConnectionId) -> Vec<MapDelta> {
         let all = self.got[&(member, connection)].iter();
         all.filter_map(|got| if let Got::Push(delta) = got { Some(delta.clone()) } else { None }).collect()
-    }
-}
-
-fn execute(files: &mut BTreeMap<String, Vec<u8>>, op: FileOp) {
-    match op {
-        FileOp::Append { file, bytes } => {
-            files.get_mut(&file).expect("appended to a file that exists").extend_from_slice(&bytes)
-        }
-        FileOp::Sync { .. } => {}
-        FileOp::Replace { file, bytes } => drop(files.insert(file, bytes.to_vec())),
-        FileOp::ReplaceWithParts { file, parts } => drop(files.insert(file, parts.concat())),
-        FileOp::Remove { file } => drop(files.remove(&file)),
     }
 }

@@ -314,7 +314,7 @@ fn damage_in_flight_is_found_before_anything_is_written() {
 fn a_write_error_fails_the_device_once_and_the_system_is_told() {
     let (mut world, handle) = pair();
     world.write(sds(1), handle, 0, 0, &[1; 4096]);
-    world.disks.get_mut(&device(1)).unwrap().failing = true;
+    world.disks.get_mut(&device(1)).unwrap().medium.condition.fails_writes = true;
     let operation = world.write_operation(0, &[2; 4096]);
     let tag = world.request(sds(1), handle, 0, operation);
     world.run_until("the system knows", |world| world.map.device(device(1)).unwrap().state == DeviceState::Failed);

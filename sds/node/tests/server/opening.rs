@@ -119,10 +119,10 @@ fn a_device_that_is_removed_during_its_opening_frees_its_thread_and_stays_closed
     world.run_until("the server is in service", |world| world.servers[&sds(1)].node.is_current());
     world.change(vec![], vec![MapKey::Device(device(1))]);
     world.wait_ms(5);
-    let reads = world.disks[&device(1)].reads;
+    let reads = world.disks[&device(1)].medium.reads();
     run_task(&mut world, late);
     run_all_tasks(&mut world);
-    assert_eq!((open(&world), world.disks[&device(1)].reads), (vec![device(2)], reads));
+    assert_eq!((open(&world), world.disks[&device(1)].medium.reads()), (vec![device(2)], reads));
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 fn read(disk: &Disk, offset: u64, length: u64) -> Vec<u8> {
     let pages = offset / PAGE..(offset + length).div_ceil(PAGE);
-    pages.flat_map(|number| disk.durable.get(&number).map_or(vec![0; 4096], |page| page.to_vec())).collect()
+    pages.flat_map(|number| disk.read_page(number)).collect()
 }
 
 /// CRC of bytes of which four, at `at`, count as zeros.

@@ -79,7 +79,7 @@ fn a_block_of_an_interrupted_checkpoint_is_not_taken_for_the_right_one() {
         other.settle();
     }
     for block in [0, 1].map(|copy| last_block(&scene, copy)) {
-        scene.machine.disk.durable.insert(block, other.machine.disk.durable[&block].clone());
+        scene.machine.disk.overwrite(block * 4096, &other.machine.disk.read_page(block));
     }
     let (_, recovered) = open(&mut scene.machine.disk.without_cache(), scene.options).unwrap();
     assert!(matches!(recovered.verdict, Verdict::Suspect { .. }));

@@ -31,7 +31,7 @@ fn filled(scrub_period_ms: u64) -> Machine {
 }
 
 fn rot(machine: &mut Machine, chunk: u64) {
-    let place = *machine.disk.blocks_with(&data(&[chunk + 1])).last().unwrap();
+    let place = *machine.disk.pages_with(&data(&[chunk + 1])).last().unwrap();
     machine.disk.rot(place);
 }
 

@@ -41,7 +41,7 @@ fn a_trimmed_chunk_is_discarded_once_and_its_neighbours_stay() {
     run_for_s(&mut machine, 60);
     // Packs have freed the plain units of all three chunks.
     let (plain_blocks, freed) = if is_packed { (0, 3 << 20) } else { (256, 1 << 20) };
-    assert_eq!([1, 2, 3].map(|value| machine.disk.blocks_with(&fill(value)).len()), [plain_blocks, 0, plain_blocks]);
+    assert_eq!([1, 2, 3].map(|value| machine.disk.pages_with(&fill(value)).len()), [plain_blocks, 0, plain_blocks]);
     assert_eq!(machine.store.counters().discarded_bytes - before, freed);
     assert!(has_chunk(&mut machine, 1) && has_chunk(&mut machine, 3));
 }
@@ -57,7 +57,7 @@ fn a_discard_that_ends_late_destroys_no_write_and_is_the_last() {
     assert_eq!(machine.store.discard_error(), Some(DiskError::Hung));
     machine.disk.in_flight.push_back(late);
     run_for_s(&mut machine, 60);
-    assert_eq!(machine.disk.blocks_with(&fill(1)).len(), 256);
+    assert_eq!(machine.disk.pages_with(&fill(1)).len(), 256);
     assert_eq!((machine.store.counters().discarded_bytes, machine.store.space().aus_discarding), (1 << 20, 0));
 }
 

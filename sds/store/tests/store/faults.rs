@@ -100,7 +100,7 @@ fn read_errors_that_do_not_come_back_cost_nothing() {
         // Nothing stays in memory: applying reads the journal, and every change the page that knows of the chunk.
         let options = Options { payload_cache_bytes: 0, checksum_cache_bytes: 0, ..Options::default() };
         let mut machine = Machine::fresh_with(SIZE, 8 * JOURNAL, options);
-        machine.disk.stutters_every = Some(every);
+        machine.disk.condition.stutters_every = Some(every);
         for seq in 1..=60 {
             let entries = vec![write(pg(0), 1, seq, layer(1, seq % 12, 0), (seq / 16) as u16, &[seq, seq, seq])];
             assert_eq!(machine.call(Request::Append { entries }), Ok(Answer::Done));
@@ -110,7 +110,7 @@ fn read_errors_that_do_not_come_back_cost_nothing() {
             }
         }
         machine.call(Request::Checkpoint).unwrap();
-        machine.disk.stutters_every = None;
+        machine.disk.condition.stutters_every = None;
         for chunk in 0..12 {
             let whole = Request::Read { layer: layer(1, chunk, 0), blocks: BlockRange::WHOLE };
             let Ok(Answer::Read(pieces)) = machine.call(whole) else { panic!("{every}: it cannot be read") };
@@ -126,12 +126,12 @@ fn read_errors_that_do_not_come_back_cost_nothing() {
 #[test]
 fn the_first_write_error_is_the_last_thing_that_happens() {
     let mut machine = filled(2);
-    machine.disk.fail_writes = true;
+    machine.disk.condition.fails_writes = true;
     let entries = vec![write(pg(0), 1, 3, layer(1, 0, 0), 9, &[3])];
     assert_eq!(machine.call(Request::Append { entries }), Err(StoreError::Failed(DiskError::Io)));
     assert!(machine.actions.iter().any(|action| matches!(action, Action::Failed { cause: DiskError::Io })));
     machine.actions.clear();
-    machine.disk.fail_writes = false;
+    machine.disk.condition.fails_writes = false;
     let promise = Request::Promise { pg: pg(0), term: Term(9) };
     assert_eq!(machine.call(promise), Err(StoreError::Failed(DiskError::Io)));
     machine.tick(5000);
@@ -234,10 +234,10 @@ fn devices_of_others_are_refused_by_name() {
     let disk = &mut machine.disk;
     assert!(matches!(expect(disk, &|p| p.system = Some(SystemId(1))), Some(OpenError::OtherSystem { .. })));
     assert!(matches!(expect(disk, &|p| p.device = Some(DeviceId(1))), Some(OpenError::OtherDevice { .. })));
-    assert!(matches!(expect(&mut Disk::new(SIZE), &|_| ()), Some(OpenError::NotFormatted)));
-    disk.size -= 1 << 20;
+    assert!(matches!(expect(&mut Disk::blank(SIZE), &|_| ()), Some(OpenError::NotFormatted)));
+    disk.resize(disk.size() - (1 << 20));
     assert!(matches!(expect(disk, &|_| ()), Some(OpenError::Truncated { .. })));
-    disk.size += 9 << 20;
+    disk.resize(disk.size() + (9 << 20));
     assert!(expect(disk, &|_| ()).is_none(), "a grown device opens");
 }
 
@@ -246,7 +246,7 @@ fn a_device_that_is_not_blank_is_formatted_only_by_force() {
     let mut machine = filled(1);
     let again = parameters(SIZE, JOURNAL);
     assert!(matches!(format(&mut machine.disk, again), Err(FormatError::AshlarDevice { .. })));
-    let mut disk = Disk::new(SIZE);
+    let mut disk = Disk::blank(SIZE);
     disk.overwrite(1080, &[0x53, 0xef]);
     assert!(matches!(format(&mut disk, again), Err(FormatError::NotBlank { .. })));
     format(&mut machine.disk, sds_store::format::FormatParameters { force: true, salt: 1, ..again }).unwrap();
@@ -263,7 +263,7 @@ fn a_format_that_was_cut_short_is_no_device() {
     let mut out = Vec::new();
     formatter.start(&mut out);
     for _ in 0..4 {
-        out.drain(..).for_each(|request| machine.disk.submit(request));
+        out.drain(..).for_each(|request| _ = machine.disk.submit(request));
         let done = machine.disk.complete(0);
         assert!(formatter.step(done, &mut out).is_none());
     }
@@ -311,8 +311,8 @@ fn a_device_that_fails_all_reads_from_any_moment_of_its_opening_is_refused() {
         // The error if there is one, and the number of reads that went to the disk.
         let open_with = |good_reads| {
             let mut disk = machine.disk.without_cache();
-            (disk.unreadable, disk.reads_left) = (unreadable.clone(), Some(good_reads));
-            (open(&mut disk, Options::default()).err(), good_reads - disk.reads_left.unwrap())
+            (disk.unreadable, disk.condition.reads_left) = (unreadable.clone(), Some(good_reads));
+            (open(&mut disk, Options::default()).err(), good_reads - disk.condition.reads_left.unwrap())
         };
         let (error, all_reads) = open_with(u64::MAX);
         assert_eq!(error, None);
@@ -327,7 +327,7 @@ fn reads_that_fail_once_leave_a_device_beyond_suspicion() {
     let machine = filled(5);
     for every in [2, 3, 5] {
         let mut disk = machine.disk.without_cache();
-        disk.stutters_every = Some(every);
+        disk.condition.stutters_every = Some(every);
         let (_, recovered) = open(&mut disk, Options::default()).unwrap();
         assert!(!matches!(recovered.verdict, Verdict::Suspect { .. }), "{every}: {:?}", recovered.verdict);
     }
@@ -459,7 +459,7 @@ fn a_copy_replaces_a_layer_and_later_entries_go_on_top() {
 
 #[test]
 fn small_memory_changes_nothing_but_where_payload_is_read_from() {
-    let mut disk = Disk::new(SIZE);
+    let mut disk = Disk::blank(SIZE);
     format(&mut disk, parameters(SIZE, JOURNAL)).unwrap();
     let options = Options { payload_cache_bytes: 0, ..Options::default() };
     let (store, _) = open(&mut disk, options).unwrap();

@@ -43,25 +43,25 @@ impl Running {
 #[test]
 fn one_byte_in_the_first_or_last_4_mib_keeps_a_disk_from_being_formatted() {
     for at in [1 << 20, END_BYTES - 1, SIZE - END_BYTES, SIZE - 8192, SIZE - 1] {
-        let mut disk = Disk::new(SIZE);
+        let mut disk = Disk::blank(SIZE);
         disk.overwrite(at, &[7]);
         let refused = format(&mut disk, parameters(SIZE, JOURNAL));
         assert!(matches!(refused, Err(FormatError::NotBlank { .. })), "a byte at {at}: {refused:?}");
-        assert!(!disk.is_written(0), "nothing was written");
+        assert_eq!(disk.writes(), 0);
     }
 }
 
 #[test]
 fn a_forced_format_erases_old_headers_at_the_end() {
-    let mut disk = Disk::new(SIZE);
+    let mut disk = Disk::blank(SIZE);
     disk.overwrite(SIZE - 8192, &[7; 4096]);
     format(&mut disk, FormatParameters { force: true, ..parameters(SIZE, JOURNAL) }).unwrap();
-    assert!(disk.blocks_with(&[7; 4096]).is_empty());
+    assert!(disk.pages_with(&[7; 4096]).is_empty());
 }
 
 #[test]
 fn a_disk_that_is_being_formatted_is_not_blank() {
-    let mut disk = Disk::new(SIZE);
+    let mut disk = Disk::blank(SIZE);
     Running::new(DEVICE).advance(&mut disk, 2);
     let refused = format(&mut disk, FormatParameters { device: DeviceId(9), ..parameters(SIZE, JOURNAL) });
     assert_eq!(refused, Err(FormatError::Marked { system: SYSTEM, device: DEVICE, holds_data: false }));
@@ -70,7 +70,7 @@ fn a_disk_that_is_being_formatted_is_not_blank() {
 #[test]
 fn of_two_formatters_that_both_saw_a_blank_disk_only_one_makes_a_device() {
     for lead in 1..8 {
-        let mut disk = Disk::new(SIZE);
+        let mut disk = Disk::blank(SIZE);
         let (mut early, mut late) = (Running::new(DeviceId(9)), Running::new(DEVICE));
         late.advance(&mut disk, 1);
         early.advance(&mut disk, lead);

@@ -6,7 +6,6 @@
 //! images of its own beside them. `GOLDEN_MAKE=folder` writes what today's code makes of the same story there, to look at.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use mdm_api::coding::Scheme;
@@ -116,11 +115,8 @@ fn layers() -> Machine {
 
 fn encode(disk: &Disk) -> Vec<u8> {
     let mut out = Vec::new();
-    for (number, page) in &disk.durable {
+    for (number, page) in disk.held(0, SIZE) {
         let length = page.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        if length == 0 {
-            continue;
-        }
         out.extend(number.to_le_bytes());
         if page[..4088] == page[8..] {
             out.extend(u16::MAX.to_le_bytes());
@@ -134,7 +130,7 @@ fn encode(disk: &Disk) -> Vec<u8> {
 }
 
 fn decode(mut bytes: &[u8]) -> Disk {
-    let mut disk = Disk::new(SIZE);
+    let mut disk = Disk::blank(SIZE);
     let take = |bytes: &mut &[u8], count: usize| -> Vec<u8> {
         let (now, rest) = bytes.split_at(count);
         *bytes = rest;
@@ -149,7 +145,7 @@ fn decode(mut bytes: &[u8]) -> Disk {
         } else {
             page[..usize::from(length)].copy_from_slice(&take(&mut bytes, usize::from(length)));
         }
-        disk.durable.insert(number, Arc::new(page));
+        disk.overwrite(number * 4096, &page);
     }
     disk
 }
@@ -182,7 +178,7 @@ fn today_s_code_still_tells_the_same_story() {
         }
     }
     for (name, disk) in images {
-        assert_eq!(decode(&encode(&disk)).durable.len(), disk.durable.values().filter(|p| ***p != [0; 4096]).count());
+        assert!(decode(&encode(&disk)).held(0, SIZE).eq(disk.held(0, SIZE)));
         check(name, disk);
     }
 }

@@ -35,7 +35,7 @@ fn a_power_cut_at_any_write_of_a_growth_leaves_the_old_or_the_new_size() {
     machine.call(Request::Checkpoint).unwrap();
     let before = machine.store.space().aus_total;
     let after = before + (LARGE - SMALL) / (64 << 10);
-    machine.disk.size = LARGE;
+    machine.disk.resize(LARGE);
     assert!(machine.store.grow(LARGE));
     machine.tick(1);
     let (mut random, mut sizes) = (Random(1), std::collections::BTreeSet::new());

@@ -33,7 +33,7 @@ fn settle(machine: &mut Machine, entry: Entry) {
 
 /// The journal lies before the data area.
 fn rot_in_place(machine: &mut Machine, content: &[u8]) {
-    let place = *machine.disk.blocks_with(content).last().unwrap();
+    let place = *machine.disk.pages_with(content).last().unwrap();
     machine.disk.rot(place);
 }
 
@@ -88,7 +88,7 @@ fn a_block_comes_back_after_a_merge() {
         settle(&mut machine, write(pg(0), 1, 1, layer(1, 0, source), 0, &[7]));
         settle(&mut machine, write(pg(0), 1, 2, layer(1, 0, target), 1, &[8]));
         settle(&mut machine, merge(pg(0), 1, 3, layer(1, 0, source), layer(1, 0, target)));
-        let copies = machine.disk.blocks_with(&data(&[7]));
+        let copies = machine.disk.pages_with(&data(&[7]));
         copies[1..].iter().for_each(|place| machine.disk.rot(*place));
         assert_eq!(search(&mut machine, layer(1, 0, target)), Some(data(&[7])));
     }
@@ -105,7 +105,7 @@ fn another_version_with_the_same_checksum_is_never_taken() {
             "the new one is damaged there",
             |machine, new| {
                 settle(machine, write_of(2, new, 1));
-                machine.disk.rot(machine.disk.blocks_with(new)[0]);
+                machine.disk.rot(machine.disk.pages_with(new)[0]);
             },
             false,
         ),
@@ -113,7 +113,7 @@ fn another_version_with_the_same_checksum_is_never_taken() {
             "the head of its frame is damaged",
             |machine, new| {
                 settle(machine, write_of(2, new, 1));
-                machine.disk.rot(machine.disk.blocks_with(new)[0] - 1);
+                machine.disk.rot(machine.disk.pages_with(new)[0] - 1);
             },
             false,
         ),

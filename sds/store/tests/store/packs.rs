@@ -102,7 +102,7 @@ fn capture(machine: &mut Machine) -> LayerContent {
 
 pub fn versions(machine: &Machine) -> [u16; 4] {
     machine.store.super_block().geometry.super_offsets.map(|offset| {
-        match SuperBlock::decode(&machine.disk.durable[&(offset / 4096)][..]) {
+        match SuperBlock::decode(&machine.disk.read_page(offset / 4096)[..]) {
             Copy::Good(block) => block.version(),
             other => panic!("{other:?}"),
         }
@@ -280,7 +280,7 @@ fn the_repair_of_a_packed_block_does_not_stop_a_full_device() {
 fn a_layer_with_a_bad_block_is_reported_and_not_packed() {
     let data = chunk(1, 2300);
     let mut machine = with_chunk(&data, Options { scrub_period_ms: 0, ..Options::default() });
-    machine.disk.rot(machine.disk.blocks_with(&data[..BLOCK_BYTES])[0]);
+    machine.disk.rot(machine.disk.pages_with(&data[..BLOCK_BYTES])[0]);
     machine.store.set_packing(FORCED);
     machine.actions.clear();
     (0..6).for_each(|_| machine.tick(10));
@@ -293,7 +293,7 @@ fn a_layer_with_a_bad_block_is_not_read_again_for_packing_until_it_is_repaired()
     let data = chunk(1, 2300);
     let mut machine = with_chunk(&data, Options { scrub_period_ms: 0, ..Options::default() });
     let block = data.slice(..BLOCK_BYTES);
-    machine.disk.rot(machine.disk.blocks_with(&block)[0]);
+    machine.disk.rot(machine.disk.pages_with(&block)[0]);
     machine.store.set_packing(FORCED);
     rest(&mut machine);
     assert_eq!((machine.store.counters().bad_blocks, machine.store.counters().compressed_layers), (1, 0));

@@ -45,14 +45,14 @@ fn read_errors_that_end_during_an_opening_do_not_make_a_device_suspect() {
     let machine = with_entries(5);
     for reads in 0..12 {
         let mut disk = machine.disk.without_cache();
-        disk.reads_left = Some(reads);
+        disk.condition.reads_left = Some(reads);
         let (mut opener, mut requests) = (Opener::new(open_parameters(&disk, Options::default())), Vec::new());
         opener.start(&mut requests).unwrap();
         loop {
             for request in requests.drain(..) {
                 // The device works again from the first operation that is not a read.
                 if !matches!(request.op, DiskOp::Read { .. }) {
-                    disk.reads_left = None;
+                    disk.condition.reads_left = None;
                 }
                 disk.submit(request);
             }
@@ -71,7 +71,7 @@ fn a_device_that_reads_nothing_fails_and_calls_no_block_bad() {
         Machine::fresh_with(16 << 20, 256 << 10, Options { payload_cache_bytes: 0, ..Options::default() });
     assert_eq!(machine.call(append(1)), Ok(Answer::Done));
     machine.request(Request::Commit { pg: pg(0), through: Seq(1) });
-    machine.disk.reads_left = Some(0);
+    machine.disk.condition.reads_left = Some(0);
     let read = machine.call(Request::Read { layer: layer(1, 0, 0), blocks: BlockRange::WHOLE });
     assert_eq!(read, Err(StoreError::Failed(DiskError::Io)));
 }

@@ -182,7 +182,7 @@ fn a_committed_write_whose_data_is_bad_before_it_goes_home_is_repaired_too() {
         let values: Vec<u64> = (0..count).collect();
         let token = machine.request(Request::Append { entries: vec![write(pg(0), 1, 1, layer(1, 0, 0), 0, &values)] });
         machine.answer(token).unwrap();
-        let held = |machine: &Machine| machine.disk.blocks_with(&data(&[2]));
+        let held = |machine: &Machine| machine.disk.pages_with(&data(&[2]));
         let place = held(&machine)[0];
         machine.disk.rot(place);
         machine.request(Request::Commit { pg: pg(0), through: Seq(1) });

@@ -199,7 +199,7 @@ fn super_blocks_are_written_again() {
 }
 
 fn read(disk: &Disk, offset: u64) -> Vec<u8> {
-    disk.durable[&(offset / 4096)].to_vec()
+    disk.read_page(offset / 4096).to_vec()
 }
 
 /// Every location of metadata, two of each kind, all of which were written.
@@ -332,7 +332,7 @@ fn a_pass_goes_on_after_a_restart_where_it_was() {
 fn a_disk_that_is_unplugged_at_any_point_of_a_pass_fails_and_has_no_damage() {
     for reads in 0..40 {
         let mut machine = filled();
-        machine.disk.reads_left = Some(reads);
+        machine.disk.condition.reads_left = Some(reads);
         for _ in 0..8 * PERIOD_MS / 20 {
             machine.tick(20);
             machine.run_disk();

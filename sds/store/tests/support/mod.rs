@@ -1,23 +1,19 @@
-//! A disk in memory that forgets what was not flushed, and what drives a store on it.
-//!
-//! The disk follows the media rules of `sds_store::io` and takes every liberty that they give.
+//! Drives a store on a disk in memory, which takes every liberty that the media rules of `sds_store::io` give.
 
 #![allow(dead_code)]
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use bytes::Bytes;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 pub use random::Random;
-use sds_api::buf::AlignedBuf;
+pub use rig::disk::Disk;
 use sds_api::store::{Request, Token};
 use sds_store::action::Action;
 use sds_store::error::OpenError;
 use sds_store::event::Event;
 use sds_store::format::{FormatParameters, Formatter};
-use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest, OpId};
+use sds_store::io::OpId;
 use sds_store::open::{OpenParameters, Opened, Opener};
 use sds_store::pack::{PackTask, Packing};
 use sds_store::recovered::Recovered;
@@ -28,197 +24,6 @@ pub mod model;
 pub mod scene;
 pub mod trace;
 pub mod world;
-
-type Block = Arc<[u8; 4096]>;
-
-/// The medium, its cache, and what is on its way.
-#[derive(Clone, Default)]
-pub struct Disk {
-    pub durable: BTreeMap<u64, Block>,
-    /// Completed writes that no flush covers yet, in order.
-    cache: Vec<(u64, u64, Block)>,
-    next: u64,
-    /// Operations handed in and not completed; flushes remember what they cover.
-    pub in_flight: VecDeque<(DiskRequest, u64)>,
-    /// Blocks that cannot be read.
-    pub unreadable: Vec<u64>,
-    /// So many reads go well, and none after them.
-    pub reads_left: Option<u64>,
-    /// Of so many reads the last one fails, and goes well when it is tried again.
-    pub stutters_every: Option<u64>,
-    reads: u64,
-    pub size: u64,
-    /// Breaks the rules on purpose: flushes do nothing.
-    pub fail_writes: bool,
-}
-
-fn blocks_of(offset: u64, buffers: &[Bytes]) -> Vec<(u64, Block)> {
-    let all = buffers.concat();
-    assert!(all.len().is_multiple_of(4096) && offset.is_multiple_of(4096), "whole blocks");
-    let number = |index: usize| offset / 4096 + index as u64;
-    all.as_chunks::<4096>().0.iter().enumerate().map(|(i, b)| (number(i), Arc::new(*b))).collect()
-}
-
-impl Disk {
-    pub fn new(size: u64) -> Self {
-        Self { size, ..Self::default() }
-    }
-
-    pub fn submit(&mut self, request: DiskRequest) {
-        let (offset, length) = match &request.op {
-            DiskOp::Read { offset, length } => (*offset, u64::from(*length)),
-            DiskOp::Write { offset, buffers, .. } => (*offset, buffers.iter().map(|b| b.len() as u64).sum()),
-            DiskOp::Discard { offset, length } => (*offset, *length),
-            DiskOp::Flush => (0, 0),
-        };
-        assert!(offset + length <= self.size, "within the device");
-        self.in_flight.push_back((request, self.next));
-    }
-
-    fn visible(&self, block: u64) -> Block {
-        let cached = self.cache.iter().rev().find(|(_, number, _)| *number == block).map(|(.., data)| data.clone());
-        cached.or_else(|| self.durable.get(&block).cloned()).unwrap_or_else(|| Arc::new([0; 4096]))
-    }
-
-    /// Completes one operation.
-    pub fn complete(&mut self, index: usize) -> DiskDone {
-        let (request, covers) = self.in_flight.remove(index).unwrap();
-        let done = |result| DiskDone { id: request.id, result };
-        match &request.op {
-            DiskOp::Read { offset, length } => {
-                let blocks = offset / 4096..(offset + u64::from(*length)) / 4096;
-                let is_dead = self.reads_left == Some(0);
-                self.reads_left = self.reads_left.map(|left| left.saturating_sub(1));
-                self.reads += 1;
-                let stutters = self.stutters_every.is_some_and(|every| self.reads.is_multiple_of(every));
-                if is_dead || stutters || blocks.clone().any(|block| self.unreadable.contains(&block)) {
-                    return done(Err(DiskError::Io));
-                }
-                let mut out = AlignedBuf::zeroed(*length as usize);
-                for (at, block) in out.as_chunks_mut::<4096>().0.iter_mut().zip(blocks) {
-                    at.copy_from_slice(self.visible(block).as_ref());
-                }
-                done(Ok(out.freeze()))
-            }
-            _ if self.fail_writes => done(Err(DiskError::Io)),
-            DiskOp::Write { offset, buffers, durable } => {
-                for (number, data) in blocks_of(*offset, buffers) {
-                    if *durable {
-                        self.cache.retain(|(_, cached, _)| *cached != number);
-                        self.durable.insert(number, data);
-                    } else {
-                        self.cache.push((self.next, number, data));
-                        self.next += 1;
-                    }
-                }
-                done(Ok(Bytes::new()))
-            }
-            DiskOp::Flush => {
-                let cache = std::mem::take(&mut self.cache);
-                for (id, number, data) in cache {
-                    if id < covers {
-                        self.durable.insert(number, data);
-                    } else {
-                        self.cache.push((id, number, data));
-                    }
-                }
-                done(Ok(Bytes::new()))
-            }
-            DiskOp::Discard { offset, length } => {
-                let blocks = offset / 4096..(offset + length) / 4096;
-                self.cache.retain(|(_, number, _)| !blocks.contains(number));
-                self.durable.retain(|number, _| !blocks.contains(number));
-                done(Ok(Bytes::new()))
-            }
-        }
-    }
-
-    /// What the medium may hold after the power went: any subset of what is not durable, torn at 512 bytes.
-    pub fn crash(&self, random: &mut Random) -> Self {
-        let mut durable = self.durable.clone();
-        let mut maybe: Vec<(u64, Block)> = self.cache.iter().map(|(_, number, data)| (*number, data.clone())).collect();
-        for (request, _) in &self.in_flight {
-            if let DiskOp::Write { offset, buffers, .. } = &request.op {
-                maybe.extend(blocks_of(*offset, buffers));
-            }
-        }
-        let (none, whole) =
-            [(100, 0), (0, 100), (50, 50), (20, 40), (60, 30), (5, 90), (90, 5)][random.below(7) as usize];
-        for (number, data) in maybe {
-            let what = random.below(100);
-            if what < none {
-                continue;
-            }
-            let mut block = *durable.get(&number).cloned().unwrap_or_else(|| Arc::new([0; 4096]));
-            for (sector, bytes) in block.as_chunks_mut::<512>().0.iter_mut().enumerate() {
-                if what < none + whole || random.chance(50) {
-                    bytes.copy_from_slice(&data[sector * 512..(sector + 1) * 512]);
-                }
-            }
-            durable.insert(number, Arc::new(block));
-        }
-        Self { durable, size: self.size, unreadable: self.unreadable.clone(), ..Self::default() }
-    }
-
-    /// Of the first write on its way the first block reaches the medium.
-    pub fn tear_first_write(&mut self) {
-        let Some((DiskRequest { op: DiskOp::Write { offset, buffers, .. }, .. }, _)) = self.in_flight.pop_front()
-        else {
-            panic!("no write is on its way");
-        };
-        let (number, data) = blocks_of(offset, &buffers).swap_remove(0);
-        self.durable.insert(number, data);
-    }
-
-    /// Who asked has been killed: the first write on its way ends in the device's cache, and nobody makes it durable.
-    pub fn orphan_first_write(&mut self) {
-        let Some((DiskRequest { op: DiskOp::Write { offset, buffers, .. }, .. }, _)) = self.in_flight.pop_front()
-        else {
-            panic!("no write is on its way");
-        };
-        self.cache.extend(blocks_of(offset, &buffers).into_iter().map(|(number, data)| (self.next, number, data)));
-        self.next += 1;
-    }
-
-    /// The first write on its way fails. The cache returns its data, but no flush ever covers it.
-    pub fn strand_first_write(&mut self) {
-        let before = self.cache.len();
-        self.orphan_first_write();
-        self.cache[before..].iter_mut().for_each(|(id, ..)| *id = u64::MAX);
-    }
-
-    /// Nothing that was not flushed reaches the medium.
-    pub fn without_cache(&self) -> Self {
-        Self { durable: self.durable.clone(), size: self.size, ..Self::default() }
-    }
-
-    /// Turns bits of a block over.
-    pub fn rot(&mut self, block: u64) {
-        let mut data = *self.visible(block);
-        data[100] ^= 0x55;
-        data[3000] ^= 0xaa;
-        self.cache.retain(|(_, number, _)| *number != block);
-        self.durable.insert(block, Arc::new(data));
-    }
-
-    /// Writes bytes past everybody.
-    pub fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
-        let number = offset / 4096;
-        let mut data = *self.visible(number);
-        let at = (offset % 4096) as usize;
-        data[at..at + bytes.len()].copy_from_slice(bytes);
-        self.durable.insert(number, Arc::new(data));
-    }
-
-    /// The numbers of the blocks that hold this.
-    pub fn blocks_with(&self, content: &[u8]) -> Vec<u64> {
-        self.durable.iter().filter(|(_, block)| block[..] == *content).map(|(number, _)| *number).collect()
-    }
-
-    pub fn is_written(&self, block: u64) -> bool {
-        self.durable.contains_key(&block)
-    }
-}
 
 pub const SYSTEM: SystemId = SystemId(0x11);
 pub const DEVICE: DeviceId = DeviceId(0x22);
@@ -245,7 +50,7 @@ fn run_formatter(disk: &mut Disk, mut formatter: Formatter) -> Result<(), sds_st
     let mut out = Vec::new();
     formatter.start(&mut out);
     loop {
-        out.drain(..).for_each(|request| disk.submit(request));
+        out.drain(..).for_each(|request| _ = disk.submit(request));
         let done = disk.complete(0);
         if let Some(result) = formatter.step(done, &mut out) {
             disk.in_flight.clear();
@@ -256,7 +61,7 @@ fn run_formatter(disk: &mut Disk, mut formatter: Formatter) -> Result<(), sds_st
 
 pub fn open_parameters(disk: &Disk, options: Options) -> OpenParameters {
     OpenParameters {
-        size_bytes: disk.size,
+        size_bytes: disk.size(),
         system: Some(SYSTEM),
         device: Some(DEVICE),
         incarnation: Some(INCARNATION),
@@ -275,7 +80,7 @@ pub fn open_as(disk: &mut Disk, parameters: OpenParameters) -> Result<(Store, Re
     let mut out = Vec::new();
     opener.start(&mut out)?;
     loop {
-        out.drain(..).for_each(|request| disk.submit(request));
+        out.drain(..).for_each(|request| _ = disk.submit(request));
         let done = disk.complete(0);
         if let Some(result) = opener.step(done, &mut out) {
             let Opened { store, recovered } = result?;
@@ -335,7 +140,7 @@ impl Machine {
     }
 
     fn formatted(size: u64, formatter: Formatter, options: Options) -> Self {
-        let mut disk = Disk::new(size);
+        let mut disk = Disk::blank(size);
         run_formatter(&mut disk, formatter).unwrap();
         let (store, recovered) = open(&mut disk, options).unwrap();
         assert_eq!(recovered.open_count, 1);
@@ -350,13 +155,13 @@ impl Machine {
             self.store.upkeep(&mut out);
             self.store.end_slice();
         }
-        if self.disk.size <= CHECKED_BYTES_MAX {
+        if self.disk.size() <= CHECKED_BYTES_MAX {
             self.store.check_invariants();
         }
         for action in out.drain(..) {
             trace::note(&action);
             match action {
-                Action::Disk(request) => self.disk.submit(request),
+                Action::Disk(request) => _ = self.disk.submit(request),
                 Action::Pack(task) => self.tasks.push_back(task),
                 other => self.actions.push_back(other),
             }

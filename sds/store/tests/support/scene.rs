@@ -148,7 +148,7 @@ impl Scene {
 
     /// The block of the data area that has this value.
     pub fn place_of(&self, value: u64) -> u64 {
-        *self.machine.disk.blocks_with(&fill(value)).last().unwrap()
+        *self.machine.disk.pages_with(&fill(value)).last().unwrap()
     }
 
     /// The blocks that the store has reported as bad since the last call.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use mdm_api::epoch::{JournalPosition, Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId};
+use rig::Medium;
 use sds_api::answer::{Answer, Piece, PieceContent};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
@@ -15,7 +16,7 @@ use sds_api::stripe::{CodedLayer, Stripe};
 use sds_store::action::Action;
 use sds_store::event::Event;
 use sds_store::io::{DiskOp, DiskRequest, IoClass, OpId};
-use sds_store::open::{OpenParameters, Opener};
+use sds_store::open::{OpenParameters, Opened};
 use sds_store::recovered::{RecoveredPg, Verdict};
 use sds_store::store::{Options, Store};
 
@@ -68,29 +69,11 @@ impl<'a> Copy<'a> {
     pub fn open_without(disk: &'a mut Disk, is_void: impl Fn(&Entry) -> bool) -> Result<Self, String> {
         let parameters =
             OpenParameters { size_bytes: disk.size(), options: Options::default(), ..OpenParameters::default() };
-        let mut opener = Opener::new(parameters);
-        let mut requests: Vec<DiskRequest> = Vec::new();
-        opener.start(&mut requests).map_err(|error| error.to_string())?;
-        let mut queue = VecDeque::from(requests);
-        while let Some(request) = queue.pop_front() {
-            let mut more = Vec::new();
-            match opener.step(disk.at_once(request), &mut more) {
-                None => queue.extend(more),
-                Some(Ok(opened)) => {
-                    let mut copy = Self {
-                        disk,
-                        opened_at: opened.store.journal_position(),
-                        store: opened.store,
-                        groups: opened.recovered.pgs,
-                        verdict: opened.recovered.verdict,
-                    };
-                    copy.commit_all(is_void);
-                    return Ok(copy);
-                }
-                Some(Err(error)) => return Err(error.to_string()),
-            }
-        }
-        Err("the opening stands still".to_owned())
+        let Opened { store, recovered } = disk.open(parameters).map_err(|error| error.to_string())?;
+        let opened_at = store.journal_position();
+        let mut copy = Self { disk, opened_at, store, groups: recovered.pgs, verdict: recovered.verdict };
+        copy.commit_all(is_void);
+        Ok(copy)
     }
 
     /// Nothing is under way any more: all that is there was committed.

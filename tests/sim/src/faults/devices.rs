@@ -100,9 +100,9 @@ impl World {
                     self.core.marks.hit("stale");
                     disk.rot_page(page)
                 }
-                None => disk.rot(geometry.page_offset, geometry.data_offset, &[]),
+                None => disk.rot_any(geometry.page_offset, geometry.data_offset, &[]),
             },
-            _ => disk.rot(0, disk.size(), &geometry.super_offsets),
+            _ => disk.rot_any(0, disk.size(), &geometry.super_offsets),
         };
         if let (Fault::Rot | Fault::RotMetadata, Some(page)) = (fault, kept) {
             let place = page * crate::disk::PAGE;

@@ -73,7 +73,7 @@ impl World {
         let (server, slot) = self.pick_disk();
         let Some(device) = self.sds(server).and_then(|host| host.slots[slot].device()) else { return false };
         let bytes = self.faults.rng.between(1, 16) << 20;
-        self.change_disk(server, slot, |slot| slot.disk.grow(bytes));
+        self.change_disk(server, slot, |slot| slot.disk.resize(slot.disk.size() + bytes));
         self.until(Undo::Grow(device));
         true
     }

@@ -42,7 +42,7 @@ impl World {
     pub fn build(size: &Size) -> anyhow::Result<Self> {
         let mut manager = Manager::start()?;
         let tool = manager.connect(PeerRole::Tool)?;
-        manager.call(tool, |_| Request::Login { user: "admin".to_owned(), password: "any".to_owned() })?;
+        manager.call(tool, |_| Request::Login { user: "admin".to_owned(), password: rig_mdm::PASSWORD.to_owned() })?;
         manager.call(tool, admin(AdminCommand::AddProtectionDomain { name: "domain".to_owned() }))?;
         let mut pools = Vec::new();
         for number in 0..size.pools {

@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, anyhow, bail};
-use mdm_api::control::{ControlMessage, LOG_RULES, PeerRole, Request, RequestError, Response, encode};
+use mdm_api::control::{ControlMessage, PeerRole, Request, RequestError, Response, encode};
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::{SdsId, SystemId};
+use mdm_api::ids::SdsId;
 use mdm_api::map::MapDelta;
 use mdm_api::map_parts::Parts;
 use mdm_core::State;
-use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, RequestKey, first_mdm_id};
+use mdm_node::{Action, Clock, ConnectionId, Event, Node, RequestKey, first_mdm_id};
 use mdm_raft::Settings;
+use rig_mdm::{Process, SYSTEM, Served, create_system};
 
 use super::growth::Turn;
 use super::meter::Cost;
 
-pub const SYSTEM: SystemId = SystemId(0x0123_4567_89ab_cdef);
 /// The daemon's period of ticks.
 pub const TICK_MS: u64 = 50;
 
 pub struct Manager {
-    node: Node,
+    process: Process,
     pub now: Nanos,
     /// Since it was last taken.
     pub cost: Cost,
@@ -38,31 +38,21 @@ pub struct Manager {
 }
 
 fn clock(now: Nanos) -> Clock {
-    let mut seed = [7; 32];
-    seed[..8].copy_from_slice(&now.0.to_le_bytes());
-    Clock { now, wall_s: 1_700_000_000 + now.0 / 1_000_000_000, seed }
+    rig_mdm::clock(now, now.0)
 }
 
 impl Manager {
     /// The leader of a new system.
     pub fn start() -> anyhow::Result<Self> {
-        let create = CreateSystem {
-            system: SYSTEM,
-            name: "bench".to_owned(),
-            authority_certificate_pem: "certificate".to_owned(),
-            authority_key_pem: "key".to_owned(),
-            mdm_name: "mdm1".to_owned(),
-            mdm_address: "127.0.0.1:6611".to_owned(),
-            mdm_peer_address: "127.0.0.1:9011".to_owned(),
-            mdm_store_id: 1,
-            admin_password_hash: "$argon2id$hash".to_owned(),
-            join_token_hash: [0; 32],
-            log_rules: LOG_RULES,
-        };
         let (now, mut actions) = (Nanos(1_000_000_000), Vec::new());
-        let node = Node::create(Settings::new(first_mdm_id(SYSTEM), SYSTEM, 1, 2), &create, clock(now), &mut actions)?;
+        let node = Node::create(
+            Settings::new(first_mdm_id(SYSTEM), SYSTEM, 1, 2),
+            &create_system(),
+            clock(now),
+            &mut actions,
+        )?;
         let mut manager = Self {
-            node,
+            process: Process::without_files(node),
             now,
             cost: Cost::default(),
             saving: None,
@@ -79,7 +69,7 @@ impl Manager {
     }
 
     pub fn state(&self) -> &State {
-        self.node.state()
+        self.process.node.state()
     }
 
     pub fn wall_s(&self) -> u64 {
@@ -90,9 +80,9 @@ impl Manager {
     pub fn feed(&mut self, mut events: Vec<Event>) -> anyhow::Result<()> {
         while !events.is_empty() {
             let (mut actions, clock) = (Vec::new(), clock(self.now));
-            self.cost.steps(events, |event| self.node.step(clock, event, &mut actions));
+            self.cost.steps(events, |event| self.process.node.step(clock, event, &mut actions));
             events = self.carry_out(actions)?;
-            events.extend(self.node.has_unfinished_work().then_some(Event::Continue));
+            events.extend(self.process.node.has_unfinished_work().then_some(Event::Continue));
         }
         Ok(())
     }
@@ -101,7 +91,6 @@ impl Manager {
         let (mut events, mut pushes) = (Vec::new(), Vec::new());
         for action in actions {
             match action {
-                Action::Persist { id, .. } => events.push(Event::Persisted(id)),
                 Action::Push { connection, delta } => pushes.push((connection, Parts::default(), delta)),
                 Action::PushParts { connection, parts, rest } => pushes.push((connection, parts, rest)),
                 Action::Save(order) => {
@@ -113,12 +102,13 @@ impl Manager {
                     self.answers.entry(key.id).and_modify(|answer| *answer = Some(result));
                 }
                 Action::HeartbeatAck { probe, .. } => self.probe = probe,
-                Action::CheckPassword { key, user, .. } => {
-                    events.push(Event::PasswordChecked { key, user, right: true })
-                }
                 Action::Close { error, .. } => bail!("the manager closed a connection: {error}"),
                 Action::Halt { reason } => bail!("the manager stopped: {reason}"),
-                _ => {}
+                other => {
+                    if let Served::Here(event) = self.process.carry_out(other) {
+                        events.push(event);
+                    }
+                }
             }
         }
         self.write(pushes);
@@ -153,7 +143,7 @@ impl Manager {
         self.feed(vec![Event::Tick])?;
         self.finish_pushes()?;
         if self.now.0.is_multiple_of(1_000_000_000) {
-            let node = &self.node;
+            let node = &self.process.node;
             self.cost
                 .steps([()], |()| drop(std::hint::black_box((node.stats(), node.alert_counts(), node.pool_counts()))));
         }

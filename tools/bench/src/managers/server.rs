@@ -4,10 +4,9 @@ use anyhow::{Context, ensure};
 use mdm_api::command::{CommandAnswer, DaemonCommand};
 use mdm_api::epoch::Revision;
 use mdm_api::map::MapView;
-use mdm_api::timing::Timing;
-use sds_node::{Action, Event, Node, Settings};
+use rig_mdm::SYSTEM;
+use sds_node::{Action, Event, Node};
 
-use super::manager::SYSTEM;
 use super::meter::Cost;
 use super::world::World;
 
@@ -20,17 +19,7 @@ impl Bystander {
     /// As the last server of the system, with the whole map.
     pub fn start(world: &World) -> anyhow::Result<Self> {
         let server = world.servers.last().context("there is no server")?;
-        let mut node = Node::new(Settings {
-            system: SYSTEM,
-            sds: server.id,
-            nonce: server.starts,
-            seed: 1,
-            addresses: Vec::new(),
-            journal_bytes: None,
-            scrub_period_ms: 0,
-            retained_bytes: 1 << 20,
-            timing: Timing::DEFAULT,
-        });
+        let mut node = Node::new(rig_sds::settings(SYSTEM, server.id, server.starts));
         let (now, mut actions) = (world.manager.now, Vec::new());
         node.step(now, Event::Boot { devices: Vec::new() }, &mut actions);
         let registration = actions.iter().find_map(|action| match action {

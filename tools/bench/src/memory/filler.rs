@@ -7,8 +7,10 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
+use rig::Medium;
 use sds_api::answer::{Answer, StoreError};
-use sds_api::block::{BlockRange, CHUNK_BLOCKS, ChunkId, LayerKey};
+use sds_api::block::{BlockRange, CHUNK_BLOCKS, CHUNK_BYTES, ChunkId, LayerKey};
+use sds_api::buf::AlignedBuf;
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{Request, Token};
@@ -50,7 +52,7 @@ pub struct Filler {
 impl Filler {
     /// Goes on where the store left off.
     pub fn new(device: Device, store: Store, recovered: &Recovered) -> Self {
-        let data = device.zero.clone();
+        let data = AlignedBuf::zeroed(CHUNK_BYTES).freeze();
         let checksums = block_checksums(&data);
         let mut last = vec![0; GROUPS as usize];
         for group in &recovered.pgs {
@@ -115,7 +117,7 @@ impl Filler {
 
     fn complete_disk_requests(&mut self) -> anyhow::Result<()> {
         while let Some(request) = self.queue.pop_front() {
-            let done = self.device.carry_out(request);
+            let done = self.device.at_once(request);
             self.step(Event::Disk(done))?;
         }
         Ok(())

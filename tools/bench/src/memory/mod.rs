@@ -13,15 +13,16 @@ use std::time::Instant;
 
 use anyhow::{Context, bail};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
+use rig::Medium;
 use sds_api::block::CHUNK_BYTES;
-use sds_store::format::{FormatParameters, Formatter};
+use sds_store::format::FormatParameters;
 use sds_store::store::Options;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::Format;
 use crate::record::Record;
-use device::{Device, drive, open};
+use device::{in_file, open};
 use filler::Filler;
 use usage::resident_bytes;
 
@@ -97,8 +98,8 @@ pub fn create_filled(
 ) -> anyhow::Result<u64> {
     // A snapshot takes 4 KiB of every tenth MiB.
     let size = device_bytes(data_gib + data_gib * snapshots / 2048);
-    let mut device = Device::open(path, size)?;
-    let mut formatter = Formatter::new(FormatParameters {
+    let mut device = in_file(path, size)?;
+    device.format(FormatParameters {
         system,
         device: id,
         incarnation,
@@ -107,9 +108,6 @@ pub fn create_filled(
         journal_bytes: None,
         force: true,
     })?;
-    let mut first = Vec::new();
-    formatter.start(&mut first);
-    drive(|request| device.carry_out(request), first, |done, out| formatter.step(done, out))??;
     let opened = open(&mut device)?;
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
@@ -124,7 +122,7 @@ pub fn create_filled(
 fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<()> {
     create_filled(&arguments.scratch, arguments.data_gib, 0, (SystemId(1), DeviceId(2), DeviceIncarnation(3)))?;
     let clean = child(arguments, arguments.overwrites)?;
-    let mut device = Device::open(&arguments.scratch, size)?;
+    let mut device = in_file(&arguments.scratch, size)?;
     let opened = open(&mut device)?;
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
@@ -149,7 +147,7 @@ fn child(arguments: &Arguments, overwrites: u64) -> anyhow::Result<Opening> {
 }
 
 fn reopen(arguments: &Arguments, size: u64) -> anyhow::Result<()> {
-    let mut device = Device::open(&arguments.scratch, size)?;
+    let mut device = in_file(&arguments.scratch, size)?;
     let before = resident_bytes();
     let begin = Instant::now();
     let opened = open(&mut device)?;

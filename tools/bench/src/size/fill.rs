@@ -4,6 +4,8 @@ use anyhow::{Context, bail, ensure};
 use mdm_api::epoch::{Nanos, Seq, Version};
 use mdm_api::model::Volume;
 use mdm_core::State;
+use rig::Medium;
+use rig::hollow::Backing;
 use sds_api::block::{BLOCK_BYTES, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
@@ -11,14 +13,12 @@ use sds_api::checksum::block_checksums;
 use sds_api::store::{LayerContent, Request, Token};
 use sds_store::action::Action;
 use sds_store::event::Event;
-use sds_store::layout::PAGE;
-use sds_store::open::{OpenParameters, Opener};
+use sds_store::open::OpenParameters;
 use sds_store::store::Store;
 use sds_store::superblock::{Copy, SuperBlock};
 
 use super::client::group_of;
 use super::disk::Disk;
-use crate::memory::device::drive;
 
 /// Layers that share journal frames.
 const TOGETHER: usize = 64;
@@ -34,10 +34,7 @@ pub struct Family {
 pub fn fill(disk: &mut Disk, state: &State, families: &[Family]) -> anyhow::Result<()> {
     let mut parameters = OpenParameters { size_bytes: disk.geometry.size_bytes, ..OpenParameters::default() };
     parameters.options.scrub_period_ms = 0;
-    let mut opener = Opener::new(parameters);
-    let mut first = Vec::new();
-    opener.start(&mut first)?;
-    let mut store = drive(|request| disk.carry_out(request), first, |done, out| opener.step(done, out))??.store;
+    let mut store = disk.medium.open(parameters)?.store;
     for Family { volume, chunks, blocks } in families {
         let data = AlignedBuf::zeroed(usize::from(blocks.count()) * BLOCK_BYTES).freeze();
         let checksums = block_checksums(&data);
@@ -64,8 +61,8 @@ pub fn fill(disk: &mut Disk, state: &State, families: &[Family]) -> anyhow::Resu
 
 /// Gives a disk the content of another one. It keeps its identity.
 pub fn mirror(from: &Disk, to: &mut Disk) -> anyhow::Result<()> {
-    let [Copy::Good(mut block), Copy::Good(own)] =
-        [from, to].map(|disk: &Disk| SuperBlock::decode(&disk.read(0, BLOCK_BYTES)))
+    let [Ok(Copy::Good(mut block)), Ok(Copy::Good(own))] =
+        [from, to].map(|disk: &Disk| disk.medium.backing.read(0, BLOCK_BYTES).map(|page| SuperBlock::decode(&page)))
     else {
         bail!("a super block is bad");
     };
@@ -73,7 +70,7 @@ pub fn mirror(from: &Disk, to: &mut Disk) -> anyhow::Result<()> {
     block.incarnation = own.incarnation;
     *to = from.clone();
     for offset in block.geometry.super_offsets {
-        to.write(offset / PAGE, &block.encode());
+        to.medium.backing.write(offset, &block.encode())?;
     }
     Ok(())
 }
@@ -88,7 +85,9 @@ fn complete(store: &mut Store, disk: &mut Disk, requests: Vec<Request>) -> anyho
     while !actions.is_empty() || store.wants_slice() {
         for action in std::mem::take(&mut actions) {
             match action {
-                Action::Disk(request) => store.handle(Nanos(0), Event::Disk(disk.carry_out(request)), &mut actions),
+                Action::Disk(request) => {
+                    store.handle(Nanos(0), Event::Disk(disk.medium.at_once(request)), &mut actions)
+                }
                 Action::Done { result, .. } => result.map(|_| unanswered -= 1).context("filling a store")?,
                 // Without a state, the store keeps the few entries of the group.
                 Action::WantState { .. } => {}

@@ -6,8 +6,8 @@ use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::ids::{Guid, SdcId, SdsId, StoragePoolId};
 use mdm_api::model::Volume;
 use mdm_api::ticket::client_proof;
-use mdm_api::timing::Timing;
 use mdm_node::ConnectionId;
+use rig_mdm::SYSTEM;
 use sds_node::{ClientOpen, Event, MemoryLimits, Node, Settings};
 
 use super::Scale;
@@ -17,7 +17,7 @@ use super::fill::{Family, fill, mirror};
 use super::server::{Process, Server, Work};
 use super::world::World;
 use crate::managers::build::{by_id, map_volume};
-use crate::managers::manager::{Manager, SYSTEM};
+use crate::managers::manager::Manager;
 use crate::managers::world::{RESTART_MS, admin, created, daemon};
 
 /// The settings of servers that cases change.
@@ -34,7 +34,7 @@ impl World {
     pub fn new(scale: Scale) -> anyhow::Result<Self> {
         let mut manager = Manager::start()?;
         let tool = manager.connect(PeerRole::Tool)?;
-        manager.call(tool, |_| Request::Login { user: "admin".to_owned(), password: "any".to_owned() })?;
+        manager.call(tool, |_| Request::Login { user: "admin".to_owned(), password: rig_mdm::PASSWORD.to_owned() })?;
         let mut add = |command| created(manager.call(tool, admin(command))?);
         add(AdminCommand::AddProtectionDomain { name: "domain".to_owned() })?;
         let name = "pool".to_owned();
@@ -86,19 +86,15 @@ impl World {
         for place in places {
             let server = &mut self.servers[*place];
             let connection = self.manager.connect(PeerRole::Sds(server.id))?;
-            let mut node = Node::new(Settings {
-                system: SYSTEM,
-                sds: server.id,
-                nonce: connection.0,
-                seed: connection.0,
-                addresses: Vec::new(),
+            let settings = Settings {
                 journal_bytes: Some(self.scale.journal_bytes),
                 scrub_period_ms: self.setup.scrub_period_ms,
                 retained_bytes: if self.setup.retains_nothing { 0 } else { sds_node::limits::RETAINED_BYTES },
-                timing: Timing::DEFAULT,
-            });
-            node.set_memory_limits(self.setup.memory);
-            server.process = Some(Process::new(node, connection, server.device.clone()));
+                ..rig_sds::settings(SYSTEM, server.id, connection.0)
+            };
+            let mut sds = rig_sds::Process::start(settings, Vec::from_iter(server.device.clone()));
+            sds.node.set_memory_limits(self.setup.memory);
+            server.process = Some(Process::new(sds, connection));
         }
         let is_up = |server: &Server| {
             server.node().is_some_and(Node::is_current) && server.device.is_some() == server.store().is_some()
@@ -114,7 +110,7 @@ impl World {
             let connection = server.process.take().context("the server is not running")?.connection;
             server.disk.cut();
             for other in self.servers.iter_mut().filter_map(|other| other.process.as_mut()) {
-                other.inbox.extend(other.linked.remove(&sds).map(|_| Event::PeerDown { sds, reset: true }));
+                other.sds.reset(sds);
             }
             self.manager.feed(vec![mdm_node::Event::Disconnected { connection, was_reset: true }])?;
         }

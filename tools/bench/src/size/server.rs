@@ -1,10 +1,10 @@
 //! The event loop of one real data server on virtual time. Counted work takes time, in which the server is silent.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
 use mdm_api::control::Heartbeat;
 use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{ProcessIncarnation, SdsId};
+use mdm_api::ids::SdsId;
 use mdm_node::ConnectionId;
 use sds_node::{Action, CommandId, Event, KnownDevice, Node};
 use sds_store::counters::{Counters, Space};
@@ -36,9 +36,8 @@ pub struct Server {
 }
 
 pub struct Process {
-    pub node: Node,
+    pub sds: rig_sds::Process,
     pub connection: ConnectionId,
-    pub inbox: VecDeque<Event>,
     /// What the last turn has asked for. It is carried out when the time of that turn is over.
     pub actions: Vec<Action>,
     pub busy_until: Nanos,
@@ -46,24 +45,20 @@ pub struct Process {
     pub revision: Revision,
     /// Commands under way, by the manager's numbers.
     pub commands: BTreeMap<u64, CommandId>,
-    pub wanted: BTreeSet<SdsId>,
-    pub linked: BTreeMap<SdsId, ProcessIncarnation>,
     next_tick: Nanos,
     next_heartbeat: Nanos,
 }
 
 impl Process {
-    pub fn new(node: Node, connection: ConnectionId, device: Option<KnownDevice>) -> Self {
+    pub fn new(mut sds: rig_sds::Process, connection: ConnectionId) -> Self {
+        sds.inbox.push_back(Event::ManagerConnected);
         Self {
-            node,
+            sds,
             connection,
-            inbox: [Event::Boot { devices: Vec::from_iter(device) }, Event::ManagerConnected].into(),
             actions: Vec::new(),
             busy_until: Nanos(0),
             revision: Revision(0),
             commands: BTreeMap::new(),
-            wanted: BTreeSet::new(),
-            linked: BTreeMap::new(),
             next_tick: Nanos(0),
             next_heartbeat: Nanos(0),
         }
@@ -78,7 +73,7 @@ enum Step {
 
 impl Server {
     pub fn node(&self) -> Option<&Node> {
-        self.process.as_ref().map(|process| &process.node)
+        self.process.as_ref().map(|process| &process.sds.node)
     }
 
     /// The figures of its store, while that is open.
@@ -93,14 +88,14 @@ impl Server {
     /// An event for a stopped server is lost.
     pub fn send(&mut self, event: Event) {
         if let Some(process) = &mut self.process {
-            process.inbox.push_back(event);
+            process.sds.inbox.push_back(event);
         }
     }
 
     /// When it has something to do.
     pub fn deadline(&self) -> Nanos {
         let Some(process) = &self.process else { return Nanos::NEVER };
-        let is_idle = process.inbox.is_empty() && process.actions.is_empty();
+        let is_idle = process.sds.inbox.is_empty() && process.actions.is_empty();
         let due =
             if is_idle { process.next_tick.0.min(process.next_heartbeat.0).min(self.disk.deadline().0) } else { 0 };
         Nanos(due.max(process.busy_until.0))
@@ -108,7 +103,8 @@ impl Server {
 
     /// Takes all that is due. Returns a heartbeat, if one was due.
     pub fn turn(&mut self, now: Nanos, work: &mut Work) -> Option<Heartbeat> {
-        let Process { node, inbox, actions, busy_until, next_tick, next_heartbeat, .. } = self.process.as_mut()?;
+        let Process { sds, actions, busy_until, next_tick, next_heartbeat, .. } = self.process.as_mut()?;
+        let rig_sds::Process { node, inbox, .. } = sds;
         let done = Vec::from_iter(std::iter::from_fn(|| self.disk.pop_done(now)).take(ANSWERS_MAX));
         if let Some(known) = self.device.as_ref().filter(|_| !done.is_empty()) {
             inbox.push_back(Event::Disk { device: known.device, done });

@@ -66,7 +66,7 @@ impl World {
 
     /// One period of the manager.
     fn tick(&mut self) -> anyhow::Result<()> {
-        self.link();
+        rig_sds::link(self.servers.iter_mut().filter_map(|server| Some(&mut server.process.as_mut()?.sds)));
         self.follow_manager()?;
         let end = self.manager.now.plus_ms(TICK_MS);
         while self.now.0 < end.0 {
@@ -98,25 +98,6 @@ impl World {
         }
     }
 
-    /// Connects the servers that want each other.
-    fn link(&mut self) {
-        let ready = Vec::from_iter(self.servers.iter().filter_map(|server| {
-            let process = server.process.as_ref().filter(|process| process.node.is_current())?;
-            Some((server.id, process.node.incarnation()?, process.wanted.clone()))
-        }));
-        for server in &mut self.servers {
-            let Some(process) = server.process.as_mut().filter(|process| process.node.is_current()) else { continue };
-            for (sds, incarnation, wanted) in &ready {
-                let is_mutual = wanted.contains(&server.id) && process.wanted.contains(sds);
-                if is_mutual && process.linked.insert(*sds, *incarnation).is_none() {
-                    process.inbox.push_back(Event::PeerUp { sds: *sds, incarnation: *incarnation });
-                } else if !is_mutual && process.linked.remove(sds).is_some() {
-                    process.inbox.push_back(Event::PeerDown { sds: *sds, reset: true });
-                }
-            }
-        }
-    }
-
     /// Gives the servers the answers to their commands, and the present map.
     fn follow_manager(&mut self) -> anyhow::Result<()> {
         for server in &mut self.servers {
@@ -128,11 +109,11 @@ impl World {
                     Ok(other) => bail!("unexpected answer {other:?}"),
                     Err(error) => Err(CommandFailure::Refused(error.downcast()?)),
                 };
-                process.inbox.push_back(Event::CommandDone { id, result });
+                process.sds.inbox.push_back(Event::CommandDone { id, result });
             }
             let state = self.manager.state();
             if process.revision < state.revision() {
-                process.inbox.push_back(Event::Delta(state.delta(MapView::Sds(server.id), process.revision)));
+                process.sds.inbox.push_back(Event::Delta(state.delta(MapView::Sds(server.id), process.revision)));
                 process.revision = state.revision();
             }
         }
@@ -161,13 +142,14 @@ impl World {
         let server = &mut self.servers[place];
         let sds = server.id;
         let process = server.process.as_mut().context("a stopped server acts")?;
-        let incarnation = process.node.incarnation().unwrap_or_default();
+        let incarnation = process.sds.node.incarnation().unwrap_or_default();
+        let Some(action) = process.sds.carry_out(action) else { return Ok(()) };
         match action {
             Action::Disk { requests, .. } => requests.into_iter().for_each(|one| server.disk.submit(self.now, one)),
-            Action::SendPeer { sds: to, frame } if process.linked.contains_key(&to) => {
+            Action::SendPeer { sds: to, frame } => {
                 self.send(to, Event::PeerFrame { sds, incarnation, frame });
             }
-            Action::SendPeerBatch { sds: to, batch } if process.linked.contains_key(&to) => {
+            Action::SendPeerBatch { sds: to, batch } => {
                 self.send(to, Event::PeerBatch { sds, incarnation, batch });
             }
             Action::Reply { reply, .. } => self.client.take_reply(self.now, reply)?,
@@ -176,25 +158,13 @@ impl World {
                 server.send(Event::DeviceOpened { device, result: Ok(server.disk.geometry.size_bytes) });
             }
             Action::CloseDevice { .. } => server.disk.cut(),
-            Action::Pack { device, task } => server.send(Event::Packed { device, done: Box::new(task.run()) }),
-            Action::Encode { device, pg, task } => {
-                server.send(Event::Encoded { device, pg, done: Box::new(task.run()) })
-            }
             Action::Command { id, command } => {
                 process.commands.insert(self.manager.ask(process.connection, daemon(command))?, id);
-            }
-            Action::ConnectPeer { sds, .. } => {
-                process.wanted.insert(sds);
-            }
-            Action::DisconnectPeer { sds } => {
-                process.wanted.remove(&sds);
-                process.linked.remove(&sds);
             }
             Action::Opened { handle, .. } => {
                 self.client.handles.insert(sds, handle);
             }
             Action::Notice(notice) => ensure!(notice.severity != Severity::Error, "sds{place}: {notice}"),
-            Action::SendPeer { .. } | Action::SendPeerBatch { .. } | Action::SaveDeviceList(_) => {}
             other => bail!("sds{place}: {other:?}"),
         }
         Ok(())
@@ -202,5 +172,5 @@ impl World {
 }
 
 fn disk_bytes(servers: &[Server]) -> u64 {
-    servers.iter().map(|server| server.disk.heap_bytes as u64).sum()
+    servers.iter().map(|server| server.disk.medium.backing.heap_bytes() as u64).sum()
 }

@@ -4,75 +4,33 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Epoch, Term, Version};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
+use rig::Medium;
+use rig::disk::Disk;
 use sds_api::answer::Answer;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::LayerContent;
-use sds_store::format::{FormatParameters, Formatter};
-use sds_store::io::DiskOp;
-use sds_store::open::{OpenParameters, Opener};
+use sds_store::format::FormatParameters;
+use sds_store::open::OpenParameters;
 
 use super::*;
 
 const SIZE: u64 = 16 << 20;
 
-/// A disk that does at once what it is asked.
-struct Medium(Vec<u8>);
-
-impl Medium {
-    fn carry_out(&mut self, request: &DiskRequest) -> DiskDone {
-        let mut read = Bytes::new();
-        match &request.op {
-            DiskOp::Read { offset, length } => {
-                read = Bytes::copy_from_slice(&self.0[*offset as usize..][..*length as usize]);
-            }
-            DiskOp::Write { offset, buffers, .. } => {
-                let data = buffers.concat();
-                self.0[*offset as usize..][..data.len()].copy_from_slice(&data);
-            }
-            DiskOp::Flush | DiskOp::Discard { .. } => {}
-        }
-        DiskDone { id: request.id, result: Ok(read) }
-    }
-
-    /// Carries out all that is asked, until the end of it.
-    fn run<T>(
-        &mut self,
-        asked: Vec<DiskRequest>,
-        mut step: impl FnMut(DiskDone, &mut Vec<DiskRequest>) -> Option<T>,
-    ) -> T {
-        let mut asked = VecDeque::from(asked);
-        loop {
-            let done = self.carry_out(&asked.pop_front().unwrap());
-            let mut more = Vec::new();
-            if let Some(end) = step(done, &mut more) {
-                return end;
-            }
-            asked.extend(more);
-        }
-    }
-}
-
-fn opened() -> (OpenStore, Medium) {
+fn opened() -> (OpenStore, Disk) {
     let (system, device, incarnation) = (SystemId(1), DeviceId(2), DeviceIncarnation(3));
-    let mut medium = Medium(vec![0; SIZE as usize]);
-    let mut asked = Vec::new();
-    let journal_bytes = Some(1 << 20);
+    let (mut medium, journal_bytes) = (Disk::blank(SIZE), Some(1 << 20));
     let parameters =
         FormatParameters { system, device, incarnation, size_bytes: SIZE, salt: 4, journal_bytes, force: false };
-    let mut formatter = Formatter::new(parameters).unwrap();
-    formatter.start(&mut asked);
-    medium.run(std::mem::take(&mut asked), |done, out| formatter.step(done, out)).unwrap();
-    let mut opener = Opener::new(OpenParameters { size_bytes: SIZE, ..OpenParameters::default() });
-    opener.start(&mut asked).unwrap();
-    let opened = medium.run(asked, |done, out| opener.step(done, out)).unwrap();
+    medium.format(parameters).unwrap();
+    let opened = medium.open(OpenParameters { size_bytes: SIZE, ..OpenParameters::default() }).unwrap();
     (OpenStore::new(opened.store), medium)
 }
 
 /// The answers to replicas, in order, once the disk has nothing more to do.
-fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -> Vec<u64> {
+fn answers(store: &mut OpenStore, medium: &mut Disk, out: &mut Vec<Outcome>) -> Vec<u64> {
     store.upkeep(Nanos(0), out);
     while !store.disk_requests.is_empty() {
-        let done = medium.carry_out(&store.disk_requests.remove(0));
+        let done = medium.at_once(store.disk_requests.remove(0));
         store.disk(Nanos(0), done, out);
         store.begin_slice();
         while store.upkeep(Nanos(0), out) {}

@@ -39,7 +39,7 @@ fn add(world: &mut World, number: u64, disk: &Disk, may_erase: bool) -> Result<(
 
 fn with_data() -> Disk {
     let mut disk = Disk::blank(DEVICE_BYTES);
-    disk.overwrite(2 << 20, b"somebody needs this");
+    disk.medium.overwrite(2 << 20, b"somebody needs this");
     disk
 }
 

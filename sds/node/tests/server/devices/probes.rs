@@ -22,7 +22,8 @@ fn disk(world: &mut World) -> &mut Disk {
 fn an_idle_disk_that_dies_fails_with_its_true_cause() {
     for cause in [DiskError::Io, DiskError::Gone] {
         let mut world = idle();
-        disk(&mut world).unreadable = Some((0..u64::MAX, cause));
+        let condition = &mut disk(&mut world).medium.condition;
+        (condition.read_errs, condition.read_error) = (true, Some(cause));
         world.wait_ms(PROBE_MS + 1000);
         assert_eq!(world.map.device(device(1)).unwrap().state, DeviceState::Failed);
         assert_eq!((problem(&world, 1), problem(&world, 2)), (Some(cause.to_string()), None));
@@ -35,17 +36,17 @@ fn an_idle_disk_that_falls_silent_gets_one_read_for_the_watchdog_to_see() {
     disk(&mut world).stall(true);
     for _ in 0..3 {
         world.wait_ms(PROBE_MS + 1000);
-        assert_eq!(disk(&mut world).held.len(), 1);
+        assert_eq!(disk(&mut world).medium.in_flight.len(), 1);
     }
 }
 
 #[test]
 fn probes_avoid_a_bad_sector_and_cost_one_read_that_no_statistics_show() {
     let mut world = idle();
-    disk(&mut world).unreadable = Some((0..4096, DiskError::Io));
+    disk(&mut world).medium.unreadable.push(0);
     world.wait_ms(PROBE_MS + 1000);
-    let (reads, before) = (disk(&mut world).reads, report(&world, 1).unwrap());
+    let (reads, before) = (disk(&mut world).medium.reads(), report(&world, 1).unwrap());
     world.wait_ms(3 * PROBE_MS);
-    assert_eq!(disk(&mut world).reads - reads, 3);
+    assert_eq!(disk(&mut world).medium.reads() - reads, 3);
     assert_eq!((report(&world, 1).unwrap().io, problem(&world, 1)), (before.io, None));
 }

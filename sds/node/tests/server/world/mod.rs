@@ -6,7 +6,8 @@ mod disk;
 mod load;
 mod map;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use mdm_api::command::{CommandAnswer, DaemonCommand, PresentedDevice};
@@ -22,13 +23,13 @@ use mdm_api::model::{
 };
 use mdm_api::placement::pg_index;
 use mdm_api::ticket::{Credential, Ticket, client_proof};
-use mdm_api::timing::Timing;
+use rig_sds::Process;
 use sds_api::block::{AU_BYTES, ChunkId};
 use sds_api::buf::aligned;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientRequest, RequestIdentity};
 use sds_api::client_codec::piece_checksums;
 use sds_api::peer::{EncodedPeer, LeaseMessage, PeerFrame};
-use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, OpeningTask, Settings};
+use sds_node::{Action, ClientOpen, CommandFailure, Event, OpeningTask, Settings};
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
 
@@ -45,6 +46,8 @@ pub const VOLUME: VolumeId = VolumeId(5);
 pub const VTREE: VtreeId = VtreeId(6);
 pub const DEVICE_BYTES: u64 = 64 << 20;
 const JOURNAL_BYTES: u64 = 8 << 20;
+/// Servers with up to so many groups recount their state whenever they come to rest.
+const CHECKED_GROUPS_MAX: u32 = 64;
 
 #[derive(Clone, Copy)]
 pub struct Sizes {
@@ -57,13 +60,25 @@ pub struct Sizes {
 const SMALL: Sizes = Sizes { groups: 4, chunks: 8, device_bytes: DEVICE_BYTES, journal_bytes: JOURNAL_BYTES };
 
 pub struct Server {
-    pub node: Node,
-    inbox: VecDeque<Event>,
-    known: Vec<KnownDevice>,
-    wanted: BTreeSet<SdsId>,
-    linked: BTreeMap<SdsId, ProcessIncarnation>,
+    process: Process,
+    /// Its next process knows of no device.
+    forgets_devices: bool,
     pub alive: bool,
     pub stopped: Option<String>,
+}
+
+impl Deref for Server {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Server {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
 }
 
 pub struct World {
@@ -265,35 +280,28 @@ impl World {
     pub fn start(&mut self, id: SdsId) {
         self.starts += 1;
         let settings = Settings {
-            system: SYSTEM,
-            sds: id,
-            nonce: self.starts,
-            seed: self.starts,
-            addresses: Vec::new(),
             journal_bytes: Some(self.sizes.journal_bytes),
             scrub_period_ms: self.scrub_period_ms,
             retained_bytes: self.retained_bytes,
-            timing: Timing::DEFAULT,
+            ..rig_sds::settings(SYSTEM, id, self.starts)
         };
-        let known = self.servers.remove(&id).map(|server| server.known).unwrap_or_default();
+        let before = self.servers.remove(&id).filter(|server| !server.forgets_devices);
+        let mut process = Process::start(settings, before.map(|server| server.devices().to_vec()).unwrap_or_default());
         let whole = MapDelta {
             from: Revision(0),
             to: self.map.revision(),
             changed: self.map.objects().cloned().collect(),
             removed: vec![],
         };
-        let boot = Event::Boot { devices: known.clone() };
-        let inbox = VecDeque::from([boot, Event::Delta(whole)]);
-        let (wanted, linked) = (BTreeSet::new(), BTreeMap::new());
-        let mut node = Node::new(settings);
+        process.inbox.push_back(Event::Delta(whole));
         // The tests lose blocks that were just written. The store's tests and the simulator cover the search.
-        node.disable_journal_search();
-        self.servers.insert(id, Server { node, inbox, known, wanted, linked, alive: true, stopped: None });
+        process.node.disable_journal_search();
+        self.servers.insert(id, Server { process, forgets_devices: false, alive: true, stopped: None });
     }
 
     /// Its next process knows of no device.
     pub fn forget_devices(&mut self, number: u64) {
-        self.servers.get_mut(&sds(number)).unwrap().known.clear();
+        self.servers.get_mut(&sds(number)).unwrap().forgets_devices = true;
     }
 
     /// The host loses its power: nobody hears of it.
@@ -301,17 +309,12 @@ impl World {
         let server = self.servers.get_mut(&id).unwrap();
         server.alive = false;
         server.inbox.clear();
-        server.linked.clear();
     }
 
     /// The process is killed: whatever was under way is lost, what is on its disk stays.
     pub fn kill(&mut self, id: SdsId) {
         self.vanish(id);
-        for other in self.servers.values_mut().filter(|other| other.alive) {
-            if other.linked.remove(&id).is_some() {
-                other.inbox.push_back(Event::PeerDown { sds: id, reset: true });
-            }
-        }
+        self.servers.values_mut().filter(|other| other.alive).for_each(|other| other.reset(id));
     }
 
     /// The medium answers nothing, or answers all that it was asked meanwhile.
@@ -349,8 +352,8 @@ impl World {
 
     /// Applied blocks on the disk that hold this become zeros; how many there were.
     pub fn lose_blocks(&mut self, device: DeviceId, holds: impl Fn(u8) -> bool) -> usize {
-        let data = Geometry::new(DEVICE_BYTES, JOURNAL_BYTES).unwrap().data_offset as usize;
-        let end = DEVICE_BYTES as usize - AU_BYTES;
+        let data = Geometry::new(DEVICE_BYTES, JOURNAL_BYTES).unwrap().data_offset;
+        let end = DEVICE_BYTES - AU_BYTES as u64;
         self.disks.get_mut(&device).unwrap().lose(data..end, holds)
     }
 
@@ -379,8 +382,11 @@ impl World {
     }
 
     fn run_once(&mut self) {
-        self.link();
+        rig_sds::link(self.servers.values_mut().filter(|server| server.alive).map(|server| &mut server.process));
         assert!((0..100_000).any(|_| !self.run_turns()), "the servers never come to rest");
+        if self.sizes.groups <= CHECKED_GROUPS_MAX {
+            self.servers.values().filter(|server| server.alive).for_each(|server| server.node.check_invariants());
+        }
     }
 
     /// Gives one turn to each server that has events. False if none has.
@@ -393,12 +399,7 @@ impl World {
             has_worked = true;
             let mut actions = std::mem::take(&mut self.actions);
             let before = allocations::so_far();
-            counted(|| {
-                for event in server.inbox.drain(..self.turn_events.min(server.inbox.len())) {
-                    server.node.handle(self.now, event, &mut actions);
-                }
-                server.node.finish_turn(self.now, &mut actions);
-            });
+            counted(|| server.turn(self.now, self.turn_events, &mut actions));
             self.allocated += allocations::so_far() - before;
             for action in actions.drain(..) {
                 self.carry_out(id, action);
@@ -408,29 +409,14 @@ impl World {
         has_worked
     }
 
-    fn link(&mut self) {
-        let up: Vec<(SdsId, ProcessIncarnation)> = self
-            .servers
-            .iter()
-            .filter(|(_, s)| s.alive && s.node.is_current())
-            .filter_map(|(id, s)| Some((*id, s.node.incarnation()?)))
-            .collect();
-        for (a, incarnation) in &up {
-            for (b, _) in &up {
-                let both = self.servers[a].wanted.contains(b) && self.servers[b].wanted.contains(a);
-                let server = self.servers.get_mut(b).unwrap();
-                if both && server.linked.get(a) != Some(incarnation) {
-                    server.linked.insert(*a, *incarnation);
-                    server.inbox.push_back(Event::PeerUp { sds: *a, incarnation: *incarnation });
-                }
-            }
-        }
-    }
-
     fn carry_out(&mut self, id: SdsId, action: Action) {
         let now_event = |world: &mut World, event: Event| {
             world.servers.get_mut(&id).unwrap().inbox.push_back(event);
         };
+        if let Action::SendPeer { sds, frame: PeerFrame::Lease(LeaseMessage::Ask { .. }) } = action {
+            *self.asked.entry((id, sds)).or_default() += 1;
+        }
+        let Some(action) = self.servers.get_mut(&id).unwrap().carry_out(action) else { return };
         match action {
             Action::OpenDevice { device, path } => {
                 let found = self.disks[&device].place.clone().unwrap_or(Ok(path.clone()));
@@ -443,26 +429,11 @@ impl World {
                 let done = self.disks.get_mut(&device).unwrap().submit(requests);
                 now_event(self, Event::Disk { device, done });
             }
-            Action::Pack { device, task } => now_event(self, Event::Packed { device, done: Box::new(task.run()) }),
-            Action::Encode { device, pg, task } => {
-                now_event(self, Event::Encoded { device, pg, done: Box::new(task.run()) })
-            }
-            Action::SaveDeviceList(list) => self.servers.get_mut(&id).unwrap().known = list,
             Action::Command { id: command_id, command } => {
                 let result = if self.is_silent { Err(CommandFailure::Unknown) } else { Ok(self.command(command)) };
                 now_event(self, Event::CommandDone { id: command_id, result });
             }
-            Action::ConnectPeer { sds, .. } => {
-                self.servers.get_mut(&id).unwrap().wanted.insert(sds);
-            }
-            Action::DisconnectPeer { sds } => {
-                self.servers.get_mut(&id).unwrap().wanted.remove(&sds);
-                self.servers.get_mut(&id).unwrap().linked.remove(&sds);
-            }
             Action::SendPeer { sds, frame } => {
-                if matches!(frame, PeerFrame::Lease(LeaseMessage::Ask { .. })) {
-                    *self.asked.entry((id, sds)).or_default() += 1;
-                }
                 self.transmit(id, sds, move |encoded| frame.encode_into(encoded));
             }
             Action::SendPeerBatch { sds, batch } => {
@@ -481,7 +452,7 @@ impl World {
             Action::EraseDevice { disk, .. } => self.erasures.push(disk),
             Action::FallSilent { .. } => self.silent.push(id),
             Action::CloseDevice { .. } | Action::FollowAnew | Action::Recollect(_) | Action::Notice(_) => {}
-            Action::CloseClient { text, .. } => panic!("a client's connection was closed: {text}"),
+            other => panic!("no test expects {other:?}"),
         }
     }
 
@@ -492,8 +463,7 @@ impl World {
         encoded.payload.clear();
         counted(|| encode(encoded));
         let Some(incarnation) = self.servers[&from].node.incarnation() else { return };
-        let linked = self.servers[&from].linked.contains_key(&to);
-        if let Some(other) = self.servers.get_mut(&to).filter(|other| other.alive && linked) {
+        if let Some(other) = self.servers.get_mut(&to).filter(|other| other.alive) {
             let payload = aligned(Bytes::from(encoded.payload.concat()));
             other.inbox.push_back(counted(|| Event::from_peer(from, incarnation, &encoded.header, payload)).unwrap());
         }

@@ -4,18 +4,22 @@
 //! flush that began after it had ended; a durable write that ended is on the medium, whole. At a power cut operations under
 //! way count as not ended. When only the process dies the kernel keeps what it was given.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod decay;
+mod power;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use sds_api::buf::AlignedBuf;
 use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest, IoClass};
 
-use crate::clock::{MS, Time};
+pub use self::decay::Decay;
+pub use crate::PAGE;
 use crate::rng::Rng;
+use crate::{MS, Medium, Time};
 
-/// Bytes of a page.
-pub const PAGE: u64 = 4096;
-const SECTOR: usize = 512;
 static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
 static NOISE: [u8; PAGE as usize] = [0xa5; PAGE as usize];
@@ -41,6 +45,12 @@ pub struct Condition {
     pub apply_slowness: u64,
     /// Reads that fail, of a million.
     pub read_errors_ppm: u64,
+    /// So many reads go well, and none after them.
+    pub reads_left: Option<u64>,
+    /// Of so many reads the last one fails, and goes well when it is tried again.
+    pub stutters_every: Option<u64>,
+    /// What failed reads answer, if not [`DiskError::Io`].
+    pub read_error: Option<DiskError>,
     /// Every write and flush fails from now on.
     pub fails_writes: bool,
     /// Every write and flush fails for the time being. What they carried may stay readable, although it never reaches the medium.
@@ -64,8 +74,10 @@ pub struct Condition {
     pub seeks: bool,
 }
 
-struct Running {
-    request: DiskRequest,
+/// When an operation began.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    number: u64,
     /// For a flush: writes that had ended when it began.
     through: u64,
 }
@@ -119,17 +131,6 @@ impl Damage {
     }
 }
 
-/// What becomes of pages that decay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decay {
-    /// They read as zeros: the file below was punched, or the sectors were given to somebody else.
-    Zeros,
-    /// A bit of each is another one.
-    Flips,
-    /// They cannot be read until they are written again.
-    Unreadable,
-}
-
 /// What was on a device.
 #[derive(Clone, Debug)]
 pub struct Image(BTreeMap<u64, Bytes>);
@@ -143,6 +144,7 @@ impl Image {
 }
 
 /// A device.
+#[derive(Clone)]
 pub struct Disk {
     size: u64,
     pages: BTreeMap<u64, Bytes>,
@@ -150,13 +152,18 @@ pub struct Disk {
     cached: BTreeMap<u64, Vec<(u64, Bytes)>>,
     /// Pages that the cache returns after an error and never writes, as Linux does with its page cache.
     stranded: BTreeMap<u64, Bytes>,
-    running: BTreeMap<u64, Running>,
-    unreadable: BTreeSet<u64>,
+    /// The operations under way, the oldest first. A test may reorder them.
+    pub in_flight: VecDeque<(DiskRequest, Start)>,
+    /// Pages that cannot be read, even after they are written again.
+    pub unreadable: Vec<u64>,
+    /// Pages that cannot be read until they are written again.
+    bad_sectors: BTreeSet<u64>,
     /// Pages that do not hold what was last written to them, each with the write that went wrong; 0: none did.
     damaged: BTreeMap<u64, u64>,
     /// When a hard disk has done all that it was asked.
     free_at: Time,
     next: u64,
+    reads: u64,
     writes: u64,
     rng: Rng,
     /// How it behaves now.
@@ -173,11 +180,13 @@ impl Disk {
             pages: BTreeMap::new(),
             cached: BTreeMap::new(),
             stranded: BTreeMap::new(),
-            running: BTreeMap::new(),
-            unreadable: BTreeSet::new(),
+            in_flight: VecDeque::new(),
+            unreadable: Vec::new(),
+            bad_sectors: BTreeSet::new(),
             damaged: BTreeMap::new(),
             free_at: 0,
             next: 0,
+            reads: 0,
             writes: 0,
             rng,
             condition: Condition::default(),
@@ -185,22 +194,42 @@ impl Disk {
         }
     }
 
+    /// A blank device, for a test that has no seed.
+    pub fn blank(size: u64) -> Self {
+        Self::new(size, Rng::new(0))
+    }
+
     /// Bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Adds blank space at the end.
-    pub fn grow(&mut self, bytes: u64) {
-        self.size += bytes;
+    /// Moves its end. New space is blank.
+    pub fn resize(&mut self, size: u64) {
+        self.size = size;
     }
 
     /// True while operations are under way.
     pub fn is_busy(&self) -> bool {
-        !self.running.is_empty()
+        !self.in_flight.is_empty()
     }
 
-    /// Takes an operation: its number, and how long it takes. `None`: it hangs.
+    /// Takes an operation, which [`Self::complete`] ends. Returns its number.
+    pub fn submit(&mut self, request: DiskRequest) -> u64 {
+        let (offset, length) = match &request.op {
+            DiskOp::Read { offset, length } => (*offset, u64::from(*length)),
+            DiskOp::Write { offset, buffers, .. } => (*offset, buffers.iter().map(|bytes| bytes.len() as u64).sum()),
+            DiskOp::Discard { offset, length } => (*offset, *length),
+            DiskOp::Flush => (0, 0),
+        };
+        assert!((offset | length).is_multiple_of(PAGE), "an operation covers whole pages");
+        assert!(offset + length <= self.size, "an operation stays within the device");
+        self.next += 1;
+        self.in_flight.push_back((request, Start { number: self.next, through: self.writes }));
+        self.next
+    }
+
+    /// Takes an operation, which [`Self::finish`] ends. Returns its number, and how long it takes unless it hangs.
     pub fn begin(&mut self, request: DiskRequest) -> (u64, Option<Time>) {
         let base = match &request.op {
             DiskOp::Read { length, .. } => 60_000 + u64::from(*length) / 3,
@@ -214,9 +243,7 @@ impl Disk {
         let home = if request.class == IoClass::Apply { self.condition.apply_slowness.max(1) } else { 1 };
         let takes = (base + self.rng.around(base / 4 + 1)) * self.condition.slowness.max(1) * home;
         let is_stalled = matches!(request.op, DiskOp::Discard { .. }) && self.condition.discards == Discards::Stall;
-        self.next += 1;
-        self.running.insert(self.next, Running { request, through: self.writes });
-        (self.next, (!self.condition.hangs).then_some(if is_stalled { 20_000 * MS } else { takes }))
+        (self.submit(request), (!self.condition.hangs).then_some(if is_stalled { 20_000 * MS } else { takes }))
     }
 
     /// How long an operation takes with its wait for the ones before it.
@@ -236,18 +263,25 @@ impl Disk {
         if self.condition.silent_until > now {
             return Finished::Later((self.condition.silent_until - now).min(AGAIN) + self.rng.below(MS));
         }
-        if self.running.get(&number).is_some_and(|running| self.condition.full && self.needs_room(&running.request.op))
-        {
+        let Some(index) = self.in_flight.iter().position(|(_, start)| start.number == number) else {
+            return Finished::Never;
+        };
+        if self.condition.full && self.needs_room(&self.in_flight[index].0.op) {
             return Finished::NoRoom(AGAIN);
         }
-        let Some(Running { request, through }) = self.running.remove(&number) else { return Finished::Never };
+        Finished::Done(self.complete(index))
+    }
+
+    /// Ends the operation at this index of [`Self::in_flight`].
+    pub fn complete(&mut self, index: usize) -> DiskDone {
+        let (request, Start { through, .. }) = self.in_flight.remove(index).expect("the operation is under way");
         let result = match request.op {
             DiskOp::Read { offset, length } => self.read(offset, u64::from(length)),
             DiskOp::Write { offset, buffers, durable } => self.write(offset, &buffers, durable),
             DiskOp::Flush => self.flush(through),
             DiskOp::Discard { offset, length } => self.discard(offset, length),
         };
-        Finished::Done(DiskDone { id: request.id, result })
+        DiskDone { id: request.id, result }
     }
 
     /// True for a write that reaches a place where nothing was written yet.
@@ -259,10 +293,15 @@ impl Disk {
 
     fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
         let (first, count) = (offset / PAGE, length / PAGE);
-        let is_bad = (first..first + count).any(|page| self.unreadable.contains(&page));
-        if is_bad || self.condition.read_errs || self.rng.ppm(self.condition.read_errors_ppm) {
+        self.reads += 1;
+        let Condition { reads_left, stutters_every, read_errs, .. } = self.condition;
+        self.condition.reads_left = reads_left.map(|left| left.saturating_sub(1));
+        let is_bad =
+            (first..first + count).any(|page| self.bad_sectors.contains(&page) || self.unreadable.contains(&page));
+        let stutters = stutters_every.is_some_and(|every| self.reads.is_multiple_of(every));
+        if is_bad || read_errs || stutters || reads_left == Some(0) || self.rng.ppm(self.condition.read_errors_ppm) {
             self.damage.read_errors += 1;
-            return Err(DiskError::Io);
+            return Err(self.condition.read_error.unwrap_or(DiskError::Io));
         }
         if count == 1 {
             return Ok(self.page(first).map_or(Bytes::from_static(&ZEROS), sds_api::buf::aligned));
@@ -314,7 +353,7 @@ impl Disk {
     fn store(&mut self, parts: &[(u64, Bytes)], durable: bool) {
         self.writes += 1;
         for (page, bytes) in parts {
-            self.unreadable.remove(page);
+            self.bad_sectors.remove(page);
             self.stranded.remove(page);
             if durable {
                 self.cached.remove(page);
@@ -405,56 +444,8 @@ impl Disk {
         self.cached.retain(|page, _| !pages.contains(page));
         self.stranded.retain(|page, _| !pages.contains(page));
         self.damaged.retain(|page, _| !pages.contains(page));
-        self.unreadable.retain(|page| !pages.contains(page));
+        self.bad_sectors.retain(|page| !pages.contains(page));
         Ok(())
-    }
-
-    /// The process has ended: what the kernel was given it may carry out, or not.
-    pub fn process_ended(&mut self) {
-        for (_, running) in std::mem::take(&mut self.running) {
-            if let DiskOp::Write { offset, buffers, .. } = running.request.op
-                && !self.condition.fails_writes
-                && self.rng.one_in(2)
-            {
-                let parts = split(offset, &buffers);
-                let keep = if self.rng.one_in(2) { parts.len() } else { self.rng.index(parts.len() + 1) };
-                self.store(&parts[..keep], false);
-            }
-        }
-        self.condition.hangs = false;
-    }
-
-    /// The power goes.
-    pub fn power_lost(&mut self) {
-        self.stranded.clear();
-        let mut candidates = std::mem::take(&mut self.cached);
-        for (_, running) in std::mem::take(&mut self.running) {
-            if let DiskOp::Write { offset, buffers, .. } = running.request.op {
-                for (page, bytes) in split(offset, &buffers) {
-                    candidates.entry(page).or_default().push((u64::MAX, bytes));
-                }
-            }
-        }
-        let chance = self.rng.below(5);
-        let tears = std::mem::take(&mut self.condition.tears);
-        for (page, versions) in candidates {
-            let old = self.pages.get(&page).cloned().unwrap_or(Bytes::from_static(&ZEROS));
-            let mut new = AlignedBuf::copy_of(&old);
-            let mut from = BTreeSet::new();
-            for (index, sector) in new.as_chunks_mut::<SECTOR>().0.iter_mut().enumerate() {
-                // Each sector is as it was, or as any of the writes would have it.
-                let survives = if tears { index == 0 } else { self.rng.below(4) < chance };
-                let choice = if survives { self.rng.index(versions.len()) } else { usize::MAX };
-                from.insert(choice);
-                match versions.get(choice) {
-                    Some((_, bytes)) => sector.copy_from_slice(&bytes[index * SECTOR..(index + 1) * SECTOR]),
-                    None => self.damage.lost_sectors += 1,
-                }
-            }
-            self.damage.torn += u64::from(from.len() > 1);
-            self.set(page, new.freeze());
-        }
-        self.condition.hangs = false;
     }
 
     /// Everything on it is gone: another device, or this one wiped.
@@ -462,7 +453,7 @@ impl Disk {
         self.pages.clear();
         self.stranded.clear();
         self.cached.clear();
-        self.unreadable.clear();
+        self.bad_sectors.clear();
         self.damaged.clear();
     }
 
@@ -471,11 +462,16 @@ impl Disk {
         Image(self.pages.clone())
     }
 
+    /// A healthy disk with only the durable pages of this one.
+    pub fn without_cache(&self) -> Self {
+        Self { pages: self.pages.clone(), ..Self::blank(self.size) }
+    }
+
     /// Another disk that reads as this one does, with its bad sectors.
     pub fn duplicate(&self) -> Self {
         let mut pages = self.pages.clone();
         pages.extend(self.cached.keys().filter_map(|page| Some((*page, self.page(*page)?))));
-        Self { pages, unreadable: self.unreadable.clone(), ..Self::new(self.size, Rng::new(0)) }
+        Self { pages, bad_sectors: self.bad_sectors.clone(), ..Self::blank(self.size) }
     }
 
     /// An older state comes back: a restored virtual machine, a copy that was mistaken for the device.
@@ -484,100 +480,47 @@ impl Disk {
         self.pages = image.0;
     }
 
-    /// Flips a bit of a page that holds something. The page, or `None` if there is none. Of `copies`, of which two that are good are
-    /// enough, no third one is taken.
-    pub fn rot(&mut self, from: u64, to: u64, copies: &[u64]) -> Option<u64> {
-        let are_spent = copies.iter().filter(|offset| self.damaged.contains_key(&(*offset / PAGE))).count() >= 2;
-        let is_spared = |page: u64| are_spent && copies.contains(&(page * PAGE));
-        let held: Vec<u64> = self.held(from, to).map(|(page, _)| page).filter(|page| !is_spared(*page)).collect();
-        if held.is_empty() {
-            return None;
-        }
-        let page = *self.rng.pick(&held);
-        self.rot_page(page)
+    /// What a page reads as.
+    pub fn read_page(&self, page: u64) -> Bytes {
+        self.page(page).unwrap_or(Bytes::from_static(&ZEROS))
     }
 
-    /// Flips a bit of this page. The page, or `None` if it holds nothing.
-    pub fn rot_page(&mut self, page: u64) -> Option<u64> {
-        let mut bytes = AlignedBuf::copy_of(self.pages.get(&page)?);
-        let at = self.rng.index(PAGE as usize);
-        bytes[at] ^= 1 << self.rng.below(8);
-        self.pages.insert(page, bytes.freeze());
-        self.damaged.insert(page, 0);
-        self.damage.rotten += 1;
-        Some(page)
+    /// Puts bytes on the medium, within one page, without the knowledge of its store.
+    pub fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
+        let mut page = AlignedBuf::copy_of(&self.read_page(offset / PAGE));
+        page[(offset % PAGE) as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.cached.remove(&(offset / PAGE));
+        self.set(offset / PAGE, page.freeze());
     }
 
-    /// Of the pages from there on that hold something, `share` in 64 decay. How many did.
-    pub fn decay(&mut self, from: u64, share: u64, how: Decay) -> u64 {
-        let held: Vec<u64> = self.held(from, self.size).map(|(page, _)| page).collect();
-        let mut count = 0;
-        for page in held {
-            if self.rng.below(64) >= share {
-                continue;
-            }
-            count += 1;
-            match how {
-                Decay::Flips => drop(self.rot_page(page)),
-                Decay::Zeros => {
-                    self.pages.remove(&page);
-                    self.damaged.insert(page, 0);
-                    self.damage.rotten += 1;
-                }
-                Decay::Unreadable => {
-                    self.unreadable.insert(page);
-                    self.damaged.insert(page, 0);
-                }
-            }
-        }
-        count
-    }
-
-    /// True if all that was written to it can be read from it at present.
-    pub fn is_sound(&self) -> bool {
-        self.damaged.is_empty() && !self.has_bad_sectors() && self.condition.read_errors_ppm == 0
-    }
-
-    /// True if a page cannot be read, whether or not anybody has tried. A flush of an earlier write does not cure that.
-    pub fn has_bad_sectors(&self) -> bool {
-        !self.unreadable.is_empty()
-    }
-
-    /// Pages on the medium that hold something, between two places.
+    /// The durable pages that hold something, between two offsets.
     pub fn held(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, &Bytes)> {
         self.pages.range(from / PAGE..to / PAGE).map(|(page, bytes)| (*page, bytes))
     }
 
-    /// Flips a bit of the last page with this content. The journal lies before the data.
-    pub fn rot_last_copy(&mut self, content: &[u8]) -> Option<u64> {
-        self.rot_page(*self.pages.iter().rfind(|(_, bytes)| bytes[..] == *content)?.0)
+    /// The numbers of the durable pages with this content.
+    pub fn pages_with(&self, content: &[u8]) -> Vec<u64> {
+        self.pages.iter().filter(|(_, bytes)| bytes[..] == *content).map(|(page, _)| *page).collect()
     }
 
-    /// Damages every page from there on.
-    pub fn rot_all(&mut self, from: u64) {
-        for (page, bytes) in self.pages.range_mut(from / PAGE..) {
-            self.damaged.insert(*page, 0);
-            let mut rotten = AlignedBuf::copy_of(bytes);
-            rotten[7] = rotten[7].wrapping_add(1);
-            *bytes = rotten.freeze();
-            self.damage.rotten += 1;
-        }
+    /// True if a durable page holds something other than zeros.
+    pub fn is_written(&self, page: u64) -> bool {
+        self.pages.contains_key(&page)
     }
 
-    /// A page that holds something cannot be read until it is written again.
-    pub fn spoil(&mut self) -> Option<u64> {
-        let held: Vec<u64> = self.pages.keys().copied().collect();
-        if held.is_empty() {
-            return None;
-        }
-        let page = *self.rng.pick(&held);
-        self.unreadable.insert(page);
-        self.damaged.insert(page, 0);
-        Some(page)
+    /// The reads so far, with those that have failed.
+    pub fn reads(&self) -> u64 {
+        self.reads
     }
 
-    /// Reads everything that is asked for without delay or trouble: for looking at it afterwards.
-    pub fn at_once(&mut self, request: DiskRequest) -> DiskDone {
+    /// The writes so far.
+    pub fn writes(&self) -> u64 {
+        self.writes
+    }
+}
+
+impl Medium for Disk {
+    fn at_once(&mut self, request: DiskRequest) -> DiskDone {
         let (number, _) = self.begin(request);
         match self.finish(Time::MAX, number) {
             Finished::Done(done) => done,
@@ -596,69 +539,4 @@ fn split(offset: u64, buffers: &[Bytes]) -> Vec<(u64, Bytes)> {
         }
     }
     parts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use sds_store::io::OpId;
-
-    fn go(disk: &mut Disk, op: DiskOp) -> Bytes {
-        disk.at_once(DiskRequest { id: OpId(1), class: IoClass::Foreground, op }).result.unwrap()
-    }
-
-    fn write(disk: &mut Disk, offset: u64, fill: u8, durable: bool) {
-        let buffers = vec![AlignedBuf::copy_of(&[fill; PAGE as usize]).freeze()];
-        go(disk, DiskOp::Write { offset, buffers, durable });
-    }
-
-    fn read(disk: &mut Disk, offset: u64) -> Bytes {
-        go(disk, DiskOp::Read { offset, length: PAGE as u32 })
-    }
-
-    #[test]
-    fn durable_and_flushed_writes_survive_a_power_cut_and_others_may_tear() {
-        let mut torn = 0;
-        for seed in 0..40 {
-            let mut disk = Disk::new(1 << 20, Rng::new(seed));
-            write(&mut disk, 0, 1, true);
-            write(&mut disk, 4096, 2, false);
-            go(&mut disk, DiskOp::Flush);
-            write(&mut disk, 4096, 3, false);
-            write(&mut disk, 8192, 4, false);
-            assert_eq!(read(&mut disk, 4096)[0], 3);
-            disk.power_lost();
-            assert!(read(&mut disk, 0).iter().all(|byte| *byte == 1));
-            let page = read(&mut disk, 4096);
-            assert!(page.iter().all(|byte| matches!(byte, 2 | 3)));
-            torn += usize::from(page.contains(&2) && page.contains(&3));
-            assert!(read(&mut disk, 8192).iter().all(|byte| matches!(byte, 0 | 4)));
-        }
-        assert!(torn > 0);
-    }
-
-    #[test]
-    fn a_flush_covers_only_what_had_ended_when_it_began() {
-        let mut disk = Disk::new(1 << 20, Rng::new(1));
-        let request = |op| DiskRequest { id: OpId(2), class: IoClass::Foreground, op };
-        write(&mut disk, 0, 1, false);
-        let (flush, _) = disk.begin(request(DiskOp::Flush));
-        write(&mut disk, 4096, 2, false);
-        assert!(matches!(disk.finish(0, flush), Finished::Done(DiskDone { result: Ok(_), .. })));
-        assert!(disk.pages.contains_key(&0) && !disk.pages.contains_key(&1));
-    }
-
-    #[test]
-    fn a_rotten_page_differs_and_an_unreadable_one_is_cured_by_writing() {
-        let mut disk = Disk::new(1 << 20, Rng::new(3));
-        write(&mut disk, 0, 7, true);
-        assert_eq!(disk.rot(0, 1 << 20, &[]), Some(0));
-        assert!(read(&mut disk, 0).iter().any(|byte| *byte != 7));
-        assert_eq!(disk.spoil(), Some(0));
-        let op = DiskOp::Read { offset: 0, length: PAGE as u32 };
-        let failed = disk.at_once(DiskRequest { id: OpId(1), class: IoClass::Foreground, op });
-        assert_eq!(failed.result.unwrap_err(), DiskError::Io);
-        write(&mut disk, 0, 8, true);
-        assert_eq!(read(&mut disk, 0)[0], 8);
-    }
 }

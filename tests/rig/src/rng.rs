@@ -1,4 +1,4 @@
-//! The one source of chance: every decision of a run follows from its seed.
+//! The source of chance of the simulator and of the disks: every decision of a run follows from its seed.
 
 use random::Random;
 pub use random::mix;
