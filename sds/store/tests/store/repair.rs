@@ -11,7 +11,7 @@ use sds_store::action::Action;
 use sds_store::layout::Geometry;
 use sds_store::store::Options;
 
-use crate::support::model::{data, layer, pg, write};
+use crate::support::model::{data, fill, layer, pg, write};
 use crate::support::{Machine, open};
 
 const SIZE: u64 = 16 << 20;
@@ -44,7 +44,9 @@ fn append(machine: &mut Machine, seq: u64, chunk: u64, block: u16, value: u64) {
 /// Where the first blocks of chunk 0 are on the medium.
 fn data_block(machine: &Machine, block: u64) -> u64 {
     let first = Geometry::new(SIZE, JOURNAL).unwrap().data_offset / 4096;
-    (first..first + 4096).filter(|at| machine.disk.is_written(*at)).nth(block as usize).unwrap()
+    // Block 0 holds zeros, so it cannot be found by its content.
+    let find = |value| machine.disk.pages_with(&fill(value)).into_iter().find(|at| *at >= first).unwrap();
+    if block == 0 { find(1) - 1 } else { find(block) }
 }
 
 fn repair(machine: &mut Machine, block: u64) -> Result<Answer, StoreError> {
