@@ -139,7 +139,8 @@ pub fn many_snapshots(world: &mut World) -> Figures {
         .take(removed as usize)
         .try_for_each(|number| world.remove_volume(&format!("data{number}")))?;
     let left = (snapshots - removed) * chunks;
-    let due = world.servers[0].records().saturating_sub(left);
+    // The record of a merged layer is free only after the next checkpoint, so records do not show what is done.
+    let due = (removed * chunks).saturating_sub(counted(&world.servers[..1], |counters| counters.merges) as u64);
     let shown: u64 = world.servers.iter().filter_map(Server::node).map(|node| node.stats().backlog.merge_layers).sum();
     world.until("all layers are merged", |world| world.servers.iter().all(|server| server.records() == left))?;
     Ok(vec![
