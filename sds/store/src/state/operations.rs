@@ -46,6 +46,10 @@ impl Operation {
     fn is_job(&self) -> bool {
         matches!(self, Self::JobRead(..) | Self::JobWrite(..) | Self::Relocation(_))
     }
+
+    fn is_relocation(&self) -> bool {
+        matches!(self, Self::Relocation(_))
+    }
 }
 
 /// Where a read is on the device.
@@ -77,6 +81,8 @@ pub(crate) struct Operations {
     next_id: u64,
     /// Reads and writes of apply jobs among them.
     of_jobs: usize,
+    /// Writes of merges and repackings among those.
+    of_relocations: usize,
     pub(crate) traffic: Traffic,
 }
 
@@ -111,10 +117,15 @@ impl Operations {
         self.of_jobs
     }
 
+    pub(crate) fn of_relocations(&self) -> usize {
+        self.of_relocations
+    }
+
     /// Hands an operation out.
     #[inline(always)]
     pub(crate) fn submit(&mut self, operation: Operation, class: IoClass, op: DiskOp, out: &mut Vec<Action>) {
         self.of_jobs += usize::from(operation.is_job());
+        self.of_relocations += usize::from(operation.is_relocation());
         let place = Place::of(&operation, class, &op);
         let request = self.number(class, op);
         self.in_flight.insert(request.id.0, (operation, place));
@@ -139,6 +150,7 @@ impl Operations {
     pub(crate) fn complete(&mut self, id: OpId) -> Option<(Operation, Option<Place>)> {
         let (operation, place) = self.in_flight.remove(id.0)?;
         self.of_jobs -= usize::from(operation.is_job());
+        self.of_relocations -= usize::from(operation.is_relocation());
         Some((operation, place))
     }
 

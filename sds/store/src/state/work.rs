@@ -5,7 +5,7 @@ use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 
 use crate::layer::Layer;
-use crate::limits::{APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
+use crate::limits::APPLY_OPERATIONS_AT_EASE;
 use crate::state::State;
 
 /// No more relocations begin while so many blocks are moving.
@@ -103,10 +103,10 @@ impl Work {
 }
 
 impl State {
+    /// Relocations do not wait for apply jobs. On a busy device those never end, and the layers to merge would pile up.
     pub(crate) fn may_relocate(&self) -> bool {
         let moving = self.work.moving_blocks;
-        let operations_max = if self.work.relocations == 0 { APPLY_OPERATIONS_MAX } else { APPLY_OPERATIONS_AT_EASE };
-        let has_turn = self.operations.of_jobs() < operations_max;
+        let has_turn = self.operations.of_relocations() < APPLY_OPERATIONS_AT_EASE;
         has_turn && moving < MOVING_BLOCKS_MAX && self.log.next_control().is_none() && self.may_change_records()
     }
 
