@@ -18,7 +18,7 @@ const REPAIRED_WITHIN_MS: u64 = 5000;
 /// What this opening has seen of bad blocks.
 #[derive(Default)]
 pub(crate) struct Findings {
-    /// Bad blocks that say nothing new about the disk: they were lost before they came here, or are pages of shards that were counted.
+    /// Bad blocks that say nothing new about the disk: they were lost before they came here, or were counted and are still bad.
     accounted: BTreeSet<(LayerKey, u16)>,
     last_at: Option<Nanos>,
 }

@@ -248,7 +248,7 @@ fn damage_in_a_pack_is_found_by_the_scrub_and_repaired() {
 }
 
 #[test]
-fn the_repair_of_a_packed_block_does_not_stop_a_full_device() {
+fn the_repair_of_a_packed_block_does_not_stop_a_full_device_and_counts_once() {
     let data = chunk(1, 2300);
     let mut machine = packed(&data, Options::default());
     let block = data.slice(..BLOCK_BYTES);
@@ -268,12 +268,17 @@ fn the_repair_of_a_packed_block_does_not_stop_a_full_device() {
     };
     machine.call(Request::Checkpoint).unwrap();
     (0..machine.store.space().aus_free).for_each(|unit| write(&mut machine, unit));
-    let repair = Request::Repair { layer: key(), block: 0, checksum: block_checksums(&block)[0], data: block.clone() };
-    machine.call(repair).unwrap();
+    let repair =
+        || Request::Repair { layer: key(), block: 0, checksum: block_checksums(&block)[0], data: block.clone() };
+    machine.call(repair()).unwrap();
 
     // Overwrites need no unit, and take more than the whole journal.
     (0..JOURNAL / BLOCK_BYTES as u64).for_each(|_| write(&mut machine, 0));
     assert_eq!(machine.store.space().aus_free, 0);
+
+    // The repair was given up for that. Its repetition is no new damage.
+    machine.call(repair()).unwrap();
+    assert_eq!(machine.store.disk_damage().map(|damage| damage.bad_blocks), Some(1));
 }
 
 #[test]

@@ -455,9 +455,12 @@ fn find_fetches(job: &mut Job) {
 /// until it would fill the journal and stop the device. Then the block is bad again, and is fetched at its next
 /// read.
 fn give_up_repairs_without_space(state: &mut State, slot: u32) {
-    let plain = state.table.at(slot).expect("it was just folded").plain();
+    let layer = state.table.at(slot).expect("it was just folded");
+    let (key, plain) = (layer.key, layer.plain());
     if state.log.journal().used() > state.log.journal().ring_bytes() / 2 {
         let gone = state.table.retain_repairs(slot, |_, repair| repair.over.is_some() || plain.contains(repair.block));
+        // Counting their next repairs would start the scrub again, which would find them again.
+        gone.iter().for_each(|repair| _ = state.findings.account_for(key, repair.block));
         state.log.end_repairs(gone);
     }
 }
