@@ -71,6 +71,12 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
         remedies.extend(super::slow::remedy_for_requests(facts, |row| row.copies > 0 && has_volume(row.device.pool)));
     }
     if remedies.is_empty() {
+        // A server without managers is taken to answer for its shards. Its disk may be gone all the same.
+        let pools = facts.pools.iter().filter(|own| volumes.iter().any(|volume| volume.pool == own.pool.id));
+        let awaited = pools.flat_map(|own| &own.rows.degraded.remedies);
+        remedies.extend(awaited.filter(|remedy| matches!(remedy, Remedy::FixLink { .. })));
+    }
+    if remedies.is_empty() {
         let log = facts.view.observed.launcher.log(Daemon::of(state, client).program);
         let remedy = format!("check the load with `scli top`, and the log of {object} ({log})");
         return alert(Severity::Critical, "requests_hang", object, message, remedy).into();
