@@ -16,6 +16,9 @@ use sds_api::buf::HUGE_PAGE_BYTES;
 /// Includes the nodes of B-trees, but no aligned buffer.
 const SMALL_BYTES_MAX: usize = 4095;
 
+/// The threshold with which glibc begins.
+const MAPPED_BYTES_MIN: i32 = 128 << 10;
+
 /// See the module.
 pub struct Allocator;
 
@@ -28,6 +31,16 @@ fn is_small(size: usize) -> bool {
 pub fn keep_freed_memory() {
     // SAFETY: it sets a number, and no other thread reads it yet.
     unsafe { mimalloc::sys::mi_option_set(mimalloc::sys::mi_option_purge_delay, -1) }
+}
+
+/// Gives each large allocation a mapping of its own, which goes when it is freed.
+///
+/// By default, glibc stops doing that once such an allocation was freed, and uses its heaps. There it cannot reuse the hole of an aligned
+/// buffer for another one of the same size, so the heaps grow with each buffer that the pool does not keep.
+pub fn map_large_allocations() {
+    // SAFETY: it sets a number under the allocator's lock.
+    let is_set = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_BYTES_MIN) } == 1;
+    assert!(is_set, "glibc takes its own default as a threshold");
 }
 
 /// Zeroed memory that is aligned to a huge page.

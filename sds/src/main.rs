@@ -14,6 +14,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     sds::allocator::keep_freed_memory();
+    sds::allocator::map_large_allocations();
     sds_api::buf::use_huge_blocks();
     daemon::cli::main("sds", |arguments: Arguments| {
         daemon::log::start(arguments.log_format);
