@@ -154,11 +154,17 @@ impl World {
             };
             let has_damaged_shards =
                 || config.shard_devices().any(|holder| is_damaged_since(&holder, looked_at)) && is_cold();
+            // Nobody has led since the last look. A stalled disk has only finished a newer write, whose entry the members have lost.
+            let is_superseded = || {
+                let good = self.blocks_on(&config, *device).unwrap_or_default().good;
+                before.primary.is_none() && good.iter().any(|other| (other.0, other.1) == (block.0, block.1))
+            };
             lost.contains(block)
                 && config.names(*device)
                 && is_intact
                 && !is_damaged_since(device, looked_at)
                 && !has_damaged_shards()
+                && !is_superseded()
         };
         if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
             return Err(format!("I46: {pg} has overwritten the last good copy of {block:?}, on {device}"));

@@ -80,6 +80,11 @@ impl World {
 
     /// With no alert left, the data must be safe, and nothing may be stopped or dead. False if another alert has appeared.
     fn is_all_repaired(&mut self, view: &SystemView) -> Result<bool, String> {
+        // A server has just registered, and its first report may bring an alert.
+        let is_reported = |world: &Self| world.view().is_some_and(|view| view.assessment.unreported_devices == 0);
+        if view.assessment.unreported_devices > 0 && self.watch_until(LAG, is_reported)? {
+            return Ok(false);
+        }
         if view.assessment.safety != Safety::Safe || !self.is_redundant() {
             return Err(self.wrong("S7: no alert is left, and copies are missing"));
         }
