@@ -134,6 +134,12 @@ pub struct PoolEstimate {
     pub fault_units: u64,
     /// The schemes that would be refused without `--accept-no-spare`, and why.
     pub refusals: Vec<(Scheme, CommandError)>,
+    /// The scheme that the pool has now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub present: Option<Scheme>,
+    /// The space that copies or shards cannot use because the fault units differ in size, by how many units they are spread over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unusable_bytes: Vec<(u8, u64)>,
 }
 
 impl PoolEstimate {
@@ -150,6 +156,8 @@ impl PoolEstimate {
             auto,
             fault_units: 0,
             refusals: Vec::new(),
+            present: None,
+            unusable_bytes: Vec::new(),
         }
     }
 }

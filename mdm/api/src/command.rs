@@ -155,6 +155,9 @@ pub enum AdminCommand {
         compress: Option<Compress>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pack_after_s: Option<u64>,
+        /// The parity of one more copy may take the spare server of erasure coding. The leader checks this, and does not log it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        accepts_no_spare: bool,
     },
     /// The devices of a pool estimate what compression would save. The result appears in [`PoolCapacity::estimate`].
     EstimateCompression {

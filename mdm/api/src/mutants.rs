@@ -206,6 +206,18 @@ pub enum Mutant {
     ExpireEachVolumeAlone,
     /// I53: the backups of a policy are not read back.
     SkipReadBack,
+    /// P12: a stripe whose blocks were discarded is replaced only while there is space to spare.
+    KeepHollowStripes,
+    /// P12: new shards pass the limit for rebuilds also on a device that gains nothing from erasure coding.
+    ShardsTakeSpaceOfWrites,
+    /// S8: a scheme is accepted whether or not its shards fit the servers.
+    AcceptAnyScheme,
+    /// P12: the rest of a lost stripe is mirrored however full the devices are.
+    SalvageWithoutRoom,
+    /// S3: a primary does not report a holder that lacks shards.
+    HideMissingShards,
+    /// I46: a removal by force counts on holders that are away.
+    ExpectHoldersBack,
 }
 
 impl Mutant {
@@ -310,6 +322,12 @@ impl Mutant {
         Self::RetakeEachVolumeAlone,
         Self::ExpireEachVolumeAlone,
         Self::SkipReadBack,
+        Self::KeepHollowStripes,
+        Self::ShardsTakeSpaceOfWrites,
+        Self::AcceptAnyScheme,
+        Self::SalvageWithoutRoom,
+        Self::HideMissingShards,
+        Self::ExpectHoldersBack,
     ];
 }
 

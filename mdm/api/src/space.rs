@@ -5,6 +5,7 @@
 //!
 //! Amounts are allocation units. Some limits also apply to the records of the chunk table, since any unit may need one.
 
+use crate::mutants::{self, Mutant};
 use crate::placement::CHUNK_BYTES;
 
 /// Bytes of an allocation unit.
@@ -31,9 +32,12 @@ pub enum Use {
     IncompleteCopy,
     /// Writes of clients.
     Write,
-    /// The shards of a new stripe. They free more in the pool than they take.
+    /// The shards of a new stripe. They free more in the pool than they take. On a device that has lost space to erasure coding,
+    /// they stop where [`Self::Copy`] does.
     NewShards,
-    /// The same on a holder that frees its own copy.
+    /// Copies of the few blocks that are left of a stripe. They free at least twice as much in the pool.
+    Remnant,
+    /// New shards on a holder that frees its own copy, or larger shards.
     OwnShards,
     /// Any copy of a layer, as the store judges it. One that takes no more units than it replaces may go further.
     Install,
@@ -56,6 +60,8 @@ pub struct Fill {
     pub records: u64,
     /// Those without a layer.
     pub free_records: u64,
+    /// How many more units its shards take than erasure coding has freed in its copies.
+    pub units_lost_to_coding: u64,
 }
 
 /// What a device has too little of.
@@ -68,14 +74,15 @@ pub enum Shortage {
 }
 
 impl Use {
-    /// In the order in which they stop. On a device of less than 160 MiB, the two uses for shards may stop out of turn.
-    pub const ALL: [Self; 10] = [
+    /// In the order in which they stop. On a device of less than 160 MiB, the three uses for stripes may stop out of turn.
+    pub const ALL: [Self; 11] = [
         Self::Growth,
         Self::UrgentGrowth,
         Self::Copy,
         Self::IncompleteCopy,
         Self::Write,
         Self::NewShards,
+        Self::Remnant,
         Self::OwnShards,
         Self::Install,
         Self::Loan,
@@ -86,7 +93,7 @@ impl Use {
     pub fn free_units(self, total: u64, primaries: u64) -> u64 {
         let for_credit = reserve(total, primaries, CREDIT_UNITS_MIN);
         let for_clients = (total / 32).max(4 * CHUNK_UNITS).min(total / 8);
-        let overdraft = (total / 256).max(2 * BATCH_UNITS);
+        let overdraft = overdraft(total);
         let of = |other: Self| other.free_units(total, primaries);
         match self {
             // That is more than a pool has when it counts as nearly full.
@@ -97,6 +104,7 @@ impl Use {
             Self::Write => (for_credit + CREDIT_UNITS_MIN * primaries.max(1)).min(total / 2),
             // Other holders stop sooner, also before the store refuses them. Else no group could free a device that they have filled.
             Self::NewShards => for_credit.saturating_sub(overdraft).max(of(Self::Install) + 3 * BATCH_UNITS),
+            Self::Remnant => of(Self::OwnShards).max(of(Self::Install) + 2 * BATCH_UNITS),
             Self::OwnShards => for_credit.saturating_sub(2 * overdraft),
             // A device whose last unit went to a copy could apply nothing more, and so free nothing.
             Self::Install => total / 32,
@@ -142,12 +150,19 @@ pub fn allowance(of: Use, fill: &Fill, primaries: u64) -> Result<u64, Shortage> 
             if percent_used(fill.free_records, fill.records) > percent_max {
                 return Err(Shortage::Records);
             }
-            units(of, soon_free).map(part)
+            let has_lost =
+                fill.units_lost_to_coding >= overdraft(fill.units) && !mutants::is_on(Mutant::ShardsTakeSpaceOfWrites);
+            units(if of == Use::NewShards && has_lost { Use::Copy } else { of }, soon_free).map(part)
         }
-        Use::Install | Use::Loan => units(of, fill.free_units).map(part),
+        Use::Remnant | Use::Install | Use::Loan => units(of, fill.free_units).map(part),
         // A unit is free only when all its blocks have moved.
         Use::Repack => units(of, fill.free_units).map(|units| units / 2),
     }
+}
+
+/// The units that a device advances for shards, until the encoding of its own copies gives them back.
+fn overdraft(total: u64) -> u64 {
+    (total / 256).max(2 * BATCH_UNITS)
 }
 
 /// True if so few units or records are free that every merge is worth its cost. That begins before copies stop.

@@ -16,6 +16,7 @@ pub fn heading(key: &str) -> String {
         "chunk_table_percent" => "chunk_table",
         "erased_percent" => "erased",
         "full_percent" => "full",
+        "estimated_saving_bytes" => "compression_would_save",
         other => other,
     };
     key.trim_end_matches("_bytes_per_s")

@@ -19,6 +19,8 @@ enum Verdict {
     SmallLayers,
     ExcludedVolumes,
     TableFull,
+    UnequalServers,
+    PresentScheme,
 }
 
 impl Verdict {
@@ -30,6 +32,8 @@ impl Verdict {
             Self::SmallLayers => "small_layers",
             Self::ExcludedVolumes => "excluded_volumes",
             Self::TableFull => "chunk_table_full",
+            Self::UnequalServers => "unequal_servers",
+            Self::PresentScheme => "present_scheme",
         }
     }
 }
@@ -55,44 +59,89 @@ fn percent(part: f64) -> i64 {
     (100.0 * part).round() as i64
 }
 
+/// How many sets of so many failed disks among `disks` there are.
+fn combinations(disks: usize, failed: usize) -> usize {
+    (0..failed).fold(1, |count, taken| count * (disks - taken) / (taken + 1))
+}
+
 /// A pool's estimate for one scheme.
 #[derive(Clone, Copy, Debug)]
 pub struct Forecast<'a> {
     estimate: &'a PoolEstimate,
     with: &'a WithScheme,
+    /// The scheme that the pool has now, if that is another one. All figures are compared with it, or else with copies.
+    present: Option<&'a WithScheme>,
 }
 
 impl<'a> Forecast<'a> {
     /// For this scheme, or for that of `auto`. `None` if it does not fit the pool's copies.
     pub fn of(estimate: &'a PoolEstimate, scheme: Option<Scheme>) -> Option<Self> {
         let scheme = scheme.unwrap_or(estimate.auto);
-        Some(Self { estimate, with: estimate.figures.schemes.iter().find(|with| with.scheme == scheme)? })
+        let find = |scheme| estimate.figures.schemes.iter().find(|with| with.scheme == scheme);
+        let present = estimate.present.filter(|present| *present != scheme).and_then(find);
+        Some(Self { estimate, with: find(scheme)?, present })
     }
 
     fn mirrored(&self) -> Usage {
         self.estimate.figures.mirrored
     }
 
+    /// What the data takes as it is stored now, once all of it is cold.
+    fn before(&self) -> Usage {
+        self.present.map_or(self.mirrored(), |present| present.usage)
+    }
+
+    fn copies(&self) -> usize {
+        self.with.scheme.parity() + 1
+    }
+
     fn saving_bytes(&self) -> u64 {
-        self.mirrored().bytes.saturating_sub(self.with.usage.bytes)
+        self.before().bytes.saturating_sub(self.with.usage.bytes)
     }
 
     fn saving_percent(&self) -> i64 {
-        percent(self.saving_bytes() as f64 / self.mirrored().bytes.max(1) as f64)
+        percent(self.saving_bytes() as f64 / self.before().bytes.max(1) as f64)
     }
 
-    fn fill(&self, usage: Usage) -> Fill {
-        let PoolEstimate { reserved_bytes, disk_bytes, table_records, .. } = *self.estimate;
+    /// With a scheme, or with copies. The smallest servers decide when the space is full.
+    fn fill(&self, with: Option<&WithScheme>) -> Fill {
+        let PoolEstimate { reserved_bytes, disk_bytes, table_records, ref figures, ref unusable_bytes, .. } =
+            *self.estimate;
+        let usage = with.map_or(self.mirrored(), |with| with.usage);
+        let part = |bytes: u64, width: usize| {
+            let unusable =
+                unusable_bytes.iter().find(|(own, _)| usize::from(*own) == width).map_or(0, |(_, bytes)| *bytes);
+            bytes as f64 / disk_bytes.saturating_sub(unusable).max(1) as f64
+        };
+        let shard_bytes = with.map_or(0, |with| usage.bytes.saturating_sub(with.small_bytes + figures.excluded_bytes));
+        let of_shards = with.map_or(0.0, |with| part(shard_bytes, with.scheme.width()));
         Fill {
-            space: (usage.bytes + reserved_bytes) as f64 / disk_bytes.max(1) as f64,
+            space: part(usage.bytes - shard_bytes + reserved_bytes, self.copies()) + of_shards,
             table: (usage.records + reserved_bytes / CHUNK_BYTES) as f64 / table_records.max(1) as f64,
         }
     }
 
     /// How much more data of the present kind fits, until the space or the chunk table is full. Negative if less does.
     fn more_data_percent(&self) -> i64 {
-        let (mirrored, coded) = (self.fill(self.mirrored()).fuller(), self.fill(self.with.usage).fuller());
-        if coded > 0.0 { percent(mirrored / coded - 1.0) } else { 0 }
+        let (before, after) = (self.fill(self.present).fuller(), self.fill(Some(self.with)).fuller());
+        if after > 0.0 { percent(before / after - 1.0) } else { 0 }
+    }
+
+    /// How the risk of a loss changes, in whole sentences.
+    fn risk(&self) -> String {
+        let (copies, width) = (self.copies(), self.with.scheme.width());
+        let before = self.present.map_or(copies, |present| present.scheme.width());
+        let (survived, fatal) = if copies == 2 { ("one failure", "two") } else { ("two failures", "three") };
+        let times = combinations(width, copies) as f64 / combinations(before, copies) as f64;
+        let change = if times > 1.0 {
+            format!("up to {} times as likely", (10.0 * times).round() / 10.0)
+        } else {
+            "less likely".to_owned()
+        };
+        format!(
+            "All data still survives {survived}. Coded data depends on {width} disks instead of {before}, so a loss is {change} if \
+             {fatal} disks fail together"
+        )
     }
 
     fn verdict(&self) -> Verdict {
@@ -104,8 +153,12 @@ impl<'a> Forecast<'a> {
             Verdict::NoData
         } else if !gains_little {
             Verdict::Pays
-        } else if self.saving_percent() >= GAIN_PERCENT_MIN && self.fill(self.with.usage).is_table_first() {
+        } else if self.saving_percent() >= GAIN_PERCENT_MIN && self.fill(Some(self.with)).is_table_first() {
             Verdict::TableFull
+        } else if self.saving_percent() >= GAIN_PERCENT_MIN && !self.estimate.unusable_bytes.is_empty() {
+            Verdict::UnequalServers
+        } else if self.present.is_some() {
+            Verdict::PresentScheme
         } else if excluded_bytes > self.with.small_bytes {
             Verdict::ExcludedVolumes
         } else {
@@ -115,10 +168,20 @@ impl<'a> Forecast<'a> {
 
     fn heading(&self) -> String {
         let coding = format!("Erasure coding with {}", self.with.scheme);
+        let than = self.present.map(|present| format!(" than with the present {}", present.scheme)).unwrap_or_default();
+        let change = match self.more_data_percent() {
+            less @ ..0 => format!("about {} % less data would fit{than}", -less),
+            more => format!("the pool would hold only about {more} % more{than}"),
+        };
         let reason = match self.verdict() {
             Verdict::Pays => {
-                return format!("{coding} would pay: about {} % more data would fit.", self.more_data_percent());
+                return format!("{coding} would pay: about {} % more data would fit{than}.", self.more_data_percent());
             }
+            Verdict::UnequalServers => &format!(
+                "each stripe needs {} servers, so the small ones would fill up first, and {change}",
+                self.with.scheme.width()
+            ),
+            Verdict::PresentScheme => &change,
             Verdict::TooFewFaultUnits => return format!("{coding} is not possible: the pool has too few servers."),
             Verdict::NoData => return "There is nothing to estimate: the pool's working devices have no data.".into(),
             Verdict::SmallLayers => "most of the data is in chunk layers that are too small or too sparse",
@@ -130,9 +193,12 @@ impl<'a> Forecast<'a> {
 
     /// What a person must know beside the figures, in whole sentences.
     fn notes(&self) -> Vec<String> {
-        let (mut notes, fill) = (Vec::new(), self.fill(self.with.usage));
+        let (mut notes, fill) = (Vec::new(), self.fill(Some(self.with)));
         let refusal = self.estimate.refusals.iter().find(|(scheme, _)| *scheme == self.with.scheme);
         notes.extend(refusal.map(|(_, error)| format!("{} {}", sentence(&error.message), sentence(&error.remedy))));
+        if self.estimate.present == Some(self.with.scheme) {
+            notes.push(format!("The pool has {} already. The figures compare it with copies.", self.with.scheme));
+        }
         if fill.is_table_first() && percent(fill.table) > RECORDS_PERCENT_MAX as i64 {
             notes.push(format!(
                 "Encoding stops while the chunk table is more than {RECORDS_PERCENT_MAX} % full, so less would be saved."
@@ -154,17 +220,16 @@ impl<'a> Forecast<'a> {
         notes
     }
 
-    fn figures(&self) -> [(&'static str, String); 5] {
-        let (before, after) = (self.mirrored(), self.with.usage);
-        let (was, fill) = (self.fill(before), self.fill(after));
+    fn figures(&self) -> [(&'static str, String); 6] {
+        let (before, after) = (self.before(), self.with.usage);
+        let (was, fill) = (self.fill(self.present), self.fill(Some(self.with)));
         let added = after.memory_bytes.saturating_sub(before.memory_bytes);
-        let space = format!(
-            "{} of disk instead of {} as copies: {} saved ({} %)",
-            size(after.bytes),
-            size(before.bytes),
-            size(self.saving_bytes()),
-            self.saving_percent()
-        );
+        let how = self.present.map_or("as copies".to_owned(), |present| format!("with {}", present.scheme));
+        let change = match after.bytes.checked_sub(before.bytes) {
+            Some(more @ 1..) => format!("{} more", size(more)),
+            _ => format!("{} saved ({} %)", size(self.saving_bytes()), self.saving_percent()),
+        };
+        let space = format!("{} of disk instead of {} {how}: {change}", size(after.bytes), size(before.bytes));
         let mirrored = format!(
             "{} in small or sparse chunk layers, and {} of thick or excluded volumes",
             size(self.with.small_bytes),
@@ -187,7 +252,14 @@ impl<'a> Forecast<'a> {
         let first = if fill.is_table_first() { "The chunk table" } else { "The space" };
         let first =
             format!("{first}. The disks would be {} % full instead of {} %", percent(fill.space), percent(was.space));
-        [("Space", space), ("Not coded", mirrored), ("Memory", memory), ("Records", table), ("Full first", first)]
+        [
+            ("Space", space),
+            ("Not coded", mirrored),
+            ("Memory", memory),
+            ("Records", table),
+            ("Full first", first),
+            ("Risk", self.risk()),
+        ]
     }
 
     /// The verdict, and then the figures and notes with their titles.
@@ -201,6 +273,8 @@ impl<'a> Forecast<'a> {
         let (before, after) = (self.mirrored(), self.with.usage);
         json!({
             "scheme": self.with.scheme.to_string(),
+            "present_scheme": self.estimate.present.map(|scheme| scheme.to_string()),
+            "risk": self.risk(),
             "pays": self.verdict() == Verdict::Pays,
             "verdict": self.verdict().word(),
             "message": self.heading(),
@@ -215,7 +289,7 @@ impl<'a> Forecast<'a> {
             "mirrored_records": before.records,
             "coded_records": after.records,
             "table_records": self.estimate.table_records,
-            "full_first": if self.fill(after).is_table_first() { Resource::ChunkTable } else { Resource::Space }.words(),
+            "full_first": if self.fill(Some(self.with)).is_table_first() { Resource::ChunkTable } else { Resource::Space }.words(),
             "sampled_layers": self.estimate.sampled_layers,
             "absent_sds": self.estimate.absent_servers,
             "notes": self.notes(),
@@ -272,6 +346,42 @@ mod tests {
             let answer = answer(&estimate);
             assert_eq!((&answer["verdict"], &answer["pays"]), (&json!(verdict), &json!(false)));
         }
+    }
+
+    #[test]
+    fn small_servers_limit_what_a_scheme_gains() {
+        let mut estimate = pool(250);
+        estimate.unusable_bytes = vec![(5, 500 * GIB)];
+        let answer = answer(&estimate);
+        assert_eq!((&answer["verdict"], &answer["more_data_percent"]), (&json!("unequal_servers"), &json!(-20)));
+        assert!(answer["message"].as_str().unwrap().ends_with("fill up first, and about 20 % less data would fit."));
+    }
+
+    #[test]
+    fn a_scheme_is_compared_with_the_present_one() {
+        let mut estimate = pool(250);
+        estimate.figures.schemes[0].usage = Usage::new(300 * GIB, 650_000, 320_000_000);
+        let mut message = |present: usize, asked: usize| {
+            estimate.present = Some(Scheme::ALL[present]);
+            Forecast::of(&estimate, Some(Scheme::ALL[asked])).unwrap().heading()
+        };
+        assert_eq!(
+            message(2, 0),
+            "Erasure coding with 2+1 would not pay: about 17 % less data would fit than with the present 4+1."
+        );
+        assert_eq!(
+            message(0, 2),
+            "Erasure coding with 4+1 would pay: about 20 % more data would fit than with the present 2+1."
+        );
+    }
+
+    #[test]
+    fn the_answer_says_that_a_loss_becomes_more_likely() {
+        assert_eq!(
+            answer(&pool(250))["risk"],
+            "All data still survives one failure. Coded data depends on 5 disks instead of 2, so a loss is up to 10 times as likely if \
+             two disks fail together"
+        );
     }
 
     #[test]

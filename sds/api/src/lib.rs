@@ -24,6 +24,7 @@ pub mod open;
 pub mod peer;
 pub mod pg_table;
 pub mod queue;
+pub mod recoding;
 pub mod seal;
 pub mod shards;
 pub mod store;

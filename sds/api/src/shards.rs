@@ -2,8 +2,9 @@
 //!
 //! Each question is answered once, unless the connection ends.
 
-use mdm_api::coding::PositionId;
-use mdm_api::epoch::{Epoch, Seq, Version};
+use mdm_api::coding::{PositionId, Scheme};
+use mdm_api::epoch::{Epoch, Seq, Term, Version};
+use mdm_api::space::Use;
 use serde::{Deserialize, Serialize};
 
 use crate::block::LayerKey;
@@ -61,6 +62,18 @@ pub enum ShardBody {
 }
 
 impl ShardBody {
+    /// Like [`Self::AskRoom`], with the limit [`Use::Remnant`]. It has the form of an empty order, which servers
+    /// of 0.5.0 can read and refuse.
+    pub fn ask_room_for_remnant(epoch: Epoch) -> Self {
+        let position = Scheme::ALL[0].positions().next().expect("a scheme has positions");
+        let request = HolderRequest::Put {
+            batch: BatchId::new(0, Term::default()),
+            pages: BlockMap::EMPTY,
+            limit: SpaceLimit::OwnCopy,
+        };
+        Self::Order { position, epoch, request }
+    }
+
     /// True if its sender waits for an answer.
     pub fn is_question(&self) -> bool {
         matches!(
@@ -73,19 +86,30 @@ impl ShardBody {
 /// How full a holder may be when it takes shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceLimit {
-    /// A little beyond the limit for writes. The shards free more than they take.
+    /// A little beyond the limit for writes, unless the holder has lost space to erasure coding. The shards free more than they take.
     NewStripes,
     /// The limit for rebuilt copies, which leaves room for clients.
     Copies,
-    /// Further than [`Self::NewStripes`], for a holder that frees its own copy. So holders that are beyond that limit get back under it.
+    /// Further than [`Self::NewStripes`], for a holder that frees its own copy or larger shards. So holders that are beyond that limit
+    /// get back under it.
     OwnCopy,
+}
+
+impl From<SpaceLimit> for Use {
+    fn from(limit: SpaceLimit) -> Self {
+        match limit {
+            SpaceLimit::Copies => Self::Copy,
+            SpaceLimit::NewStripes => Self::NewShards,
+            SpaceLimit::OwnCopy => Self::OwnShards,
+        }
+    }
 }
 
 /// What a primary wants of a holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)] // fields are named by their meaning
 pub enum HolderRequest {
-    /// Add these pages to a shard layer.
+    /// Add these pages to a shard layer. Without pages, it asks a copy whether it has room for the remnant of a stripe.
     Put { batch: BatchId, pages: BlockMap, limit: SpaceLimit },
     /// Delete these pages.
     Delete(Vec<(BatchId, BlockMap)>),

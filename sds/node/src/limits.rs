@@ -1,8 +1,8 @@
 //! Bounds of everything that a server keeps, each with its reason.
 
+use sds_api::recoding::SAVED_BLOCKS_MIN;
 use sds_replica::limits::PAGE_LAYERS;
 use sds_store::limits::{DIRTY_PAGES_MAX, SLICE_LAYERS};
-use sds_stripes::limits::SAVED_BLOCKS_MIN;
 
 /// Connections of clients: a large host has four for each pool that it uses. A thousand such hosts with two pools are a large system.
 pub const CLIENTS_MAX: usize = 8192;

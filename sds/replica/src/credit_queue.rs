@@ -35,6 +35,11 @@ impl Replica {
         self.paying_devices().map(check).fold(CreditCheck::Enough, CreditCheck::max)
     }
 
+    /// True if the journals of all in-sync replicas have room for so many more bytes.
+    pub(crate) fn has_journal_credit(&self, context: &Context, bytes: u64) -> bool {
+        self.paying_devices().all(|member| context.credits.journal_left(self.me.device, member) >= bytes)
+    }
+
     fn ticket(&self) -> Ticket {
         let wait = self.leader.as_ref().and_then(|leader| leader.credit_wait.as_ref());
         wait.map_or(Ticket::LAST, |wait| wait.ticket)

@@ -238,6 +238,12 @@ impl Credits {
         account.check(older.fold(account.under_way, |taken, waiter| account.with_waiter(taken, waiter)), needed)
     }
 
+    /// The bytes of a member's journal that a primary may still use.
+    pub(crate) fn journal_left(&self, primary: DeviceId, member: DeviceId) -> u64 {
+        let account = self.accounts.get(&(primary, member));
+        account.map_or(0, |account| account.granted.journal_bytes.saturating_sub(account.under_way.journal_bytes))
+    }
+
     pub(crate) fn new_ticket(&mut self) -> Ticket {
         self.waits.all += 1;
         Ticket(self.waits.all)

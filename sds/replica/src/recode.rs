@@ -21,7 +21,14 @@ pub enum Recoding {
     /// All its blocks go into this stripe, whose shards are durable (I58).
     Encode(Box<Stripe>),
     /// These blocks of its content become plain again.
-    Mirror(BlockMap, Box<LayerContent>),
+    Mirror {
+        /// They are in its stripe.
+        blocks: BlockMap,
+        /// All that it has.
+        content: Box<LayerContent>,
+        /// Every in-sync copy has just offered space that clients cannot get, so the entries need no credit for units (P12).
+        is_remnant: bool,
+    },
 }
 
 impl Replica {
@@ -58,9 +65,14 @@ impl Replica {
                 self.order_if_room(cx, layer, None, EntryBody::Encode { layer, stripe });
             }
             Recoding::Encode(_) => {}
-            Recoding::Mirror(blocks, content) => {
+            Recoding::Mirror { blocks, content, is_remnant } => {
                 for run in blocks.runs() {
-                    if !self.order_if_room(cx, layer, Some(run), written(&content, layer, run)) {
+                    let has_credit = if is_remnant {
+                        self.has_journal_credit(cx.context, write_cost(Some(run)).journal_bytes)
+                    } else {
+                        self.has_credit(cx, layer, Some(run))
+                    };
+                    if !self.order_with_credit(cx, has_credit, (layer, Some(run)), written(&content, layer, run)) {
                         return;
                     }
                 }
@@ -76,8 +88,21 @@ impl Replica {
         blocks: Option<BlockRange>,
         body: EntryBody,
     ) -> bool {
+        self.order_with_credit(cx, self.has_credit(cx, layer, blocks), (layer, blocks), body)
+    }
+
+    fn has_credit(&self, cx: &Cx<'_>, layer: LayerKey, blocks: Option<BlockRange>) -> bool {
         let cost = cx.context.credits.charge(layer, write_cost(blocks));
-        let has_credit = self.check_credit(cx.context, cost, Ticket::FIRST) == CreditCheck::Enough;
+        self.check_credit(cx.context, cost, Ticket::FIRST) == CreditCheck::Enough
+    }
+
+    fn order_with_credit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        has_credit: bool,
+        (layer, blocks): (LayerKey, Option<BlockRange>),
+        body: EntryBody,
+    ) -> bool {
         if !has_credit || !self.may_recode() || !self.has_room_to_tidy() {
             self.ask_for_credit();
             return false;

@@ -59,6 +59,7 @@ impl Space {
             freed_units: self.aus_discarding + self.aus_quarantined,
             records: self.records_total,
             free_records: self.records_free,
+            ..Fill::default()
         }
     }
 

@@ -29,7 +29,8 @@ impl Decoder {
     /// A page of the shard `wanted`, from the same page of as many other shards as the scheme has data shards.
     pub fn decode(&mut self, scheme: Scheme, sources: &[(usize, &Bytes)], wanted: usize) -> Bytes {
         assert_eq!(sources.len(), scheme.data(), "a page follows from exactly so many others");
-        let mut page = AlignedBuf::zeroed(sources[0].1.len());
+        let mut page = AlignedBuf::to_fill(sources[0].1.len());
+        page.fill(0);
         let (sum, _) = page.as_chunks_mut::<LANE_BYTES>();
         if scheme.parity() == 1 {
             // A single parity is the plain sum, which needs none of the library's tables.

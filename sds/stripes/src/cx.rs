@@ -6,9 +6,10 @@ use mdm_api::config::{PgChangeKind, PgConfig};
 use mdm_api::epoch::{Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
+use mdm_api::space::Use;
 use sds_api::answer::StoreResult;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
-use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
+use sds_api::shards::{ShardBody, ShardMessage};
 use sds_api::store::{Request, Token};
 use sds_api::stripe::Stripe;
 use sds_replica::{Recoding, Replica, ResyncBudget, Slot, Urgency};
@@ -47,8 +48,10 @@ pub trait Server {
     fn has_spare_room(&self) -> bool;
     /// True if this device has the format for shards.
     fn has_format(&self) -> bool;
-    /// True if this device has room for more shards or copies within this limit.
-    fn has_room(&self, limit: SpaceLimit) -> bool;
+    /// True if this device has room for this use.
+    fn has_room(&self, of: Use) -> bool;
+    /// Counts the coded blocks of the group that were discarded on this device.
+    fn discarded_blocks(&self, pg: PgId) -> u64;
     /// The bytes of shard reads that this device may have under way.
     fn read_bytes_max(&self) -> usize;
     /// The batch numbers that a primary may keep in mind.
@@ -140,6 +143,11 @@ impl<'b> GroupCx<'_, 'b> {
 
     pub(crate) fn config(&self) -> Option<&'b PgConfig> {
         self.server().map().pg(self.pg)
+    }
+
+    /// True while the pool's rebuilds are paused.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.cx.budget.least > Urgency::Balance
     }
 
     pub(crate) fn number(&mut self) -> u64 {

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::coding::PositionId;
 use mdm_api::epoch::{Nanos, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::space::Use;
 use sds_api::answer::{Piece, StoreResult};
 use sds_api::block::{BlockRange, LayerKey};
-use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
+use sds_api::blockmap::BlockMap;
+use sds_api::shards::{HolderRequest, ShardBody, ShardMessage};
 use sds_api::store::Token;
 use sds_api::stripe::{CodedLayer, shard_group};
 use sds_replica::ResyncBudget;
@@ -66,6 +68,11 @@ impl Stripes {
     /// The groups that it leads.
     pub fn progress(&self) -> impl Iterator<Item = (PgId, Progress)> {
         self.coders.iter().filter_map(|(pg, coder)| Some((*pg, coder.progress()?)))
+    }
+
+    /// For observers: the pages of a shard layer that it knows to be bad.
+    pub fn bad_pages(&self, layer: LayerKey) -> BlockMap {
+        self.holder.bad_pages(layer)
     }
 
     /// The slots of the pool's budget that it has.
@@ -140,6 +147,10 @@ impl Stripes {
             ShardBody::Read { position, batch, pages } => {
                 self.holder.read(group, asker, batch.layer(pg, position), pages)
             }
+            ShardBody::Order { request: HolderRequest::Put { pages, .. }, .. } if pages.is_empty() => {
+                let has_room = group.server().has_room(Use::Remnant);
+                group.answer(asker, if has_room { ShardBody::Done } else { ShardBody::Refused })
+            }
             ShardBody::Order { position, epoch, request } => {
                 self.holder.order(group, asker, (term, epoch, position), request, message.content)
             }
@@ -147,7 +158,7 @@ impl Stripes {
                 self.member.ask_names(group, asker, from, through)
             }
             ShardBody::AskDigests(layers) if member.is_some() => self.member.ask_digests(group, asker, layers),
-            ShardBody::AskRoom if group.server().has_room(SpaceLimit::Copies) => group.answer(asker, ShardBody::Done),
+            ShardBody::AskRoom if group.server().has_room(Use::Copy) => group.answer(asker, ShardBody::Done),
             ShardBody::AskNames { .. } | ShardBody::AskDigests(_) | ShardBody::AskRoom => {
                 group.answer(asker, ShardBody::Refused)
             }
@@ -241,8 +252,9 @@ impl Stripes {
 
     /// Begins the reads that wait, and hands out those that have ended. An encoder goes on at the next tick.
     fn finish(&mut self, cx: &mut Cx<'_>) {
-        for Ended { pg, client, result, gaps } in self.reader.take_ended(cx, &mut self.shared) {
+        for Ended { pg, client, result, gaps, wrong } in self.reader.take_ended(cx, &mut self.shared) {
             self.note_damage(pg, gaps);
+            self.coders.get_mut(&pg).into_iter().for_each(|coder| coder.note_wrong_shards(&wrong));
             match client {
                 Client::Replica(token) => cx.out.push(Action::Decoded { pg, token, result }),
                 Client::Encoder(ask) => _ = self.shared.requests.answer((pg, ask), None, Reply::Store(result)),

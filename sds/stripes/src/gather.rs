@@ -67,6 +67,11 @@ impl Gather {
         self.pages.get(&place).cloned()
     }
 
+    /// True if it has every page that is wanted.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.wanted.iter().zip(&self.found).all(|(wanted, found)| wanted.is_within(found))
+    }
+
     pub(crate) fn has_gap(&self) -> bool {
         self.has_gap
     }
@@ -108,21 +113,15 @@ impl Gather {
     fn take_answers(&mut self, cx: &mut GroupCx<'_, '_>, row: &Row) {
         for ((shard, asked), device, answer) in self.calls.take_ended(cx) {
             let position = &row.positions[shard];
-            match answer {
-                Some(ShardMessage { body: ShardBody::Pages(pages), content, .. })
-                    if pages.is_within(&asked) && content.verify(pages.count().into()) =>
-                {
-                    let data = content
-                        .data
-                        .iter()
-                        .flat_map(|piece| piece.as_chunks::<BLOCK_BYTES>().0.iter().map(|page| piece.slice_ref(page)));
-                    self.pages.extend(pages.iter().map(|page| (shard, page)).zip(data));
-                    self.found[shard] = self.found[shard].union(pages);
-                    self.has_gap |= pages != asked && position.complete_holder() == Some(device);
-                    cx.shared.counters.read_pages += u64::from(pages.count());
-                }
-                _ => self.note_silence(position, shard, device, asked),
-            }
+            let Some(found) = pages_in(answer, asked) else {
+                self.note_silence(position, shard, device, asked);
+                continue;
+            };
+            let pages: BlockMap = found.iter().map(|(page, _)| *page).collect();
+            self.pages.extend(found.into_iter().map(|(page, bytes)| ((shard, page), bytes)));
+            self.found[shard] = self.found[shard].union(pages);
+            self.has_gap |= pages != asked && position.complete_holder() == Some(device);
+            cx.shared.counters.read_pages += u64::from(pages.count());
         }
     }
 
@@ -227,6 +226,17 @@ impl Gather {
             cx.shared.counters.decoded_pages += u64::from(lacking.count());
         }
     }
+}
+
+/// The pages in a holder's answer to a read. `None` unless it is a good answer.
+pub(crate) fn pages_in(answer: Option<ShardMessage>, asked: BlockMap) -> Option<Vec<(u16, Bytes)>> {
+    let ShardMessage { body: ShardBody::Pages(pages), content, .. } = answer? else { return None };
+    (pages.is_within(&asked) && content.verify(pages.count().into())).then_some(())?;
+    let data = content
+        .data
+        .iter()
+        .flat_map(|piece| piece.as_chunks::<BLOCK_BYTES>().0.iter().map(|page| piece.slice_ref(page)));
+    Some(pages.iter().zip(data).collect())
 }
 
 /// True if the device has all of its position, and is known neither as slow nor as silent.

@@ -91,6 +91,26 @@ pub fn decoded_blocks<'a>(
     blocks(stripe, checksums, |place| stored(place).or(decoded.get(&place)).cloned())
 }
 
+/// The same if some of the stored pages may be wrong: each block comes from any sufficient set of shards that gives its checksum.
+pub fn cross_checked_blocks<'a>(
+    stripe: &Stripe,
+    checksums: &[u32],
+    decoder: &mut Decoder,
+    stored: impl Fn(PagePlace) -> Option<&'a Bytes>,
+) -> Vec<Option<Bytes>> {
+    let scheme = stripe.scheme();
+    let mut blocks = vec![None; checksums.len()];
+    for trusted in (0_u32..1 << scheme.width()).filter(|shards| shards.count_ones() as usize >= scheme.data()) {
+        let found =
+            decoded_blocks(stripe, checksums, decoder, |place| stored(place).filter(|_| trusted >> place.0 & 1 == 1));
+        blocks.iter_mut().zip(found).for_each(|(block, found)| *block = block.take().or(found));
+        if !blocks.contains(&None) {
+            break;
+        }
+    }
+    blocks
+}
+
 /// The checksum of a shard whose pages have these checksums.
 pub fn shard_checksum(page_checksums: &[u32]) -> u32 {
     page_checksums.iter().fold(0, |sum, page| crc32c_append(sum, &page.to_le_bytes()))
@@ -163,27 +183,29 @@ fn cut(scheme: Scheme, layer: &LayerContent) -> (ImageLayout, Vec<Bytes>) {
     };
     let image_bytes: usize = pieces.iter().map(Bytes::len).sum();
     let shard_bytes = image_bytes.div_ceil(scheme.data()).max(1).next_multiple_of(BLOCK_BYTES);
-    let (mut image, mut end) = (AlignedBuf::zeroed(shard_bytes * scheme.data()), 0);
+    let (mut image, mut end) = (AlignedBuf::to_fill(shard_bytes * scheme.data()), 0);
     for piece in pieces {
         image[end..end + piece.len()].copy_from_slice(&piece);
         end += piece.len();
     }
+    image[end..].fill(0);
     let image = image.freeze();
     let mut shards = Vec::from_iter(image.chunks_exact(shard_bytes).map(|shard| image.slice_ref(shard)));
     shards.extend(code::parity(scheme, &shards).iter().map(|shard| AlignedBuf::copy_of(shard).freeze()));
     (layout, shards)
 }
 
-/// True if every block comes back without the first data shards, from all the parity. A fault here would damage the only copy.
+/// True if the data shards have every block, and all the parity gives the first of them again. So each shard is checked. A fault here
+/// would damage the only copy.
 fn decodes(stripe: &Stripe, shards: &[Bytes], checksums: &[u32], decoder: &mut Decoder) -> bool {
     let scheme = stripe.scheme();
     let sources = Vec::from_iter(shards.iter().enumerate().skip(scheme.parity()));
-    let decoded = Vec::from_iter((0..scheme.parity()).map(|index| decoder.decode(scheme, &sources, index)));
     let page = |(shard, page): PagePlace| {
         let start = usize::from(page - stripe.pages().first()) * BLOCK_BYTES;
-        Some(decoded.get(shard).unwrap_or(&shards[shard]).slice(start..start + BLOCK_BYTES))
+        Some(shards[shard].slice(start..start + BLOCK_BYTES))
     };
-    blocks(stripe, checksums, page).iter().all(Option::is_some)
+    (0..scheme.parity()).all(|index| decoder.decode(scheme, &sources, index) == shards[index])
+        && blocks(stripe, checksums, page).iter().all(Option::is_some)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 
 mod calls;
 pub mod code;
+mod cross_check;
 mod cx;
 mod device;
 mod gather;

@@ -38,11 +38,13 @@ pub const RETRY_MS_MAX: u64 = 32_000;
 pub const RETRY_LOST_MS_MAX: u64 = 3600 * 1000;
 /// While a row is being emptied or a stripe stays lost, passes take at most this part of the time.
 pub const PASS_TIME_PART: u64 = 20;
+/// A stripe that has lost blocks to discards is replaced from the reserve once refusals have lengthened its pause to this.
+pub const RESERVE_AFTER_MS: u64 = 4 * RETRY_MS;
+/// Searches that follow discards take at most this part of the time, unless the pool is full.
+pub const SEARCH_TIME_PART: u64 = 200;
 /// For so long after a pass has read or written all shards of a holder, its predecessor may be released.
 pub const PROOF_MS: u64 = 5000;
 /// How often a proposal of unknown outcome is repeated.
 pub const PROPOSE_AGAIN_MS: u64 = 400;
 /// The longest time between two searches for layers to encode.
 pub const SWEEP_MS_MAX: u64 = 3600 * 1000;
-/// An encoding must save so many blocks over all copies by default: two allocation units.
-pub const SAVED_BLOCKS_MIN: usize = 32;

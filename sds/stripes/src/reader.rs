@@ -2,7 +2,7 @@
 //!
 //! Every block is checked against the checksum in this device's own record (I61). Nothing waits here for an absent holder.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::ids::PgId;
@@ -14,6 +14,7 @@ use sds_api::store::{Request, Token};
 use sds_api::stripe::{BatchId, CodedLayer, Stripe};
 
 use crate::code::Decoder;
+use crate::cross_check::CrossCheck;
 use crate::cx::{Cx, GroupCx, Shared};
 use crate::gather::{Gather, Outcome};
 use crate::image;
@@ -34,20 +35,28 @@ pub(crate) enum Goal {
     Layer(LayerKey, Box<CodedLayer>),
 }
 
+/// The cold blocks of a stripe, without those that are lost.
+type Blocks = Vec<Option<Bytes>>;
+
 impl Goal {
+    /// The coded layer or pieces, each with its layer, its stripe and the checksums of its cold blocks.
+    fn parts(&self) -> Vec<(LayerKey, &Stripe, &[u32])> {
+        match self {
+            Self::Layer(key, layer) => vec![(*key, &layer.stripe, &layer.checksums)],
+            Self::Pieces { pieces, .. } => Vec::from_iter(pieces.iter().filter_map(|piece| match &piece.content {
+                PieceContent::Coded { stripe, layer, checksums } => Some((*layer, &**stripe, &checksums[..])),
+                _ => None,
+            })),
+        }
+    }
+
     /// Each stripe once, with all the cold blocks that are wanted of it.
     fn gathers(&self) -> Vec<Gather> {
         let mut stripes: Vec<Stripe> = Vec::new();
-        match self {
-            Self::Layer(_, layer) => stripes.push(layer.stripe.clone()),
-            Self::Pieces { pieces, .. } => {
-                for piece in pieces {
-                    let PieceContent::Coded { stripe, .. } = &piece.content else { continue };
-                    match stripes.iter_mut().find(|known| known.id() == stripe.id()) {
-                        Some(known) => known.cold = known.cold.union(stripe.cold),
-                        None => stripes.push((**stripe).clone()),
-                    }
-                }
+        for (_, stripe, _) in self.parts() {
+            match stripes.iter_mut().find(|known| known.id() == stripe.id()) {
+                Some(known) => known.cold = known.cold.union(stripe.cold),
+                None => stripes.push(stripe.clone()),
             }
         }
         let gather = |stripe: Stripe| {
@@ -67,6 +76,10 @@ struct Job {
     failed: Vec<(BatchId, u8)>,
     /// The request under which the store plans it again.
     planning: Option<u64>,
+    /// By the parts of the goal.
+    checks: BTreeMap<usize, CrossCheck>,
+    /// The layers whose blocks were found only by a cross-check.
+    wrong: BTreeSet<LayerKey>,
 }
 
 impl Job {
@@ -91,30 +104,69 @@ impl Job {
         }
         let lost = self.gathers.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Some(Outcome::Lost));
         let news = Vec::from_iter(lost.map(|(gather, _)| gather.stripe().id()).filter(|id| !self.failed.contains(id)));
-        match &mut self.goal {
-            &mut Goal::Pieces { layer, blocks, .. } if !news.is_empty() => {
-                self.failed.extend(news);
-                self.gathers.drain(..).for_each(|gather| gather.close(cx));
-                self.planning = Some(cx.ask_store(Request::Read { layer, blocks }));
-                None
-            }
-            Goal::Pieces { pieces, .. } => Some(Ok(Answer::Read(
-                std::mem::take(pieces).into_iter().flat_map(|piece| decoded(piece, &self.gathers)).collect(),
-            ))),
-            Goal::Layer(_, layer) => {
-                let blocks = image::blocks(&layer.stripe, &layer.checksums, |place| self.gathers[0].page(place));
-                let marked = blocks.into_iter().map(|block| block.unwrap_or(Bytes::from_static(&MARK)));
-                Some(Ok(Answer::Captured(layer.with_cold_blocks(marked))))
-            }
+        if let Goal::Pieces { layer, blocks, .. } = self.goal
+            && !news.is_empty()
+        {
+            self.failed.extend(news);
+            self.close(cx);
+            self.planning = Some(cx.ask_store(Request::Read { layer, blocks }));
+            return None;
         }
+        let mut blocks = match self.verified_blocks(cx, decoder)? {
+            Ok(blocks) => blocks.into_iter(),
+            Err(error) => return Some(Err(error)),
+        };
+        Some(Ok(match &mut self.goal {
+            Goal::Pieces { pieces, .. } => {
+                Answer::Read(std::mem::take(pieces).into_iter().flat_map(|piece| decoded(piece, &mut blocks)).collect())
+            }
+            Goal::Layer(_, layer) => Answer::Captured(
+                layer.with_cold_blocks(blocks.flatten().map(|block| block.unwrap_or(Bytes::from_static(&MARK)))),
+            ),
+        }))
+    }
+
+    /// The cold blocks of each part of the goal, once all pages are gathered. `None` while blocks are cross-checked.
+    fn verified_blocks(
+        &mut self,
+        cx: &mut GroupCx<'_, '_>,
+        decoder: &mut Decoder,
+    ) -> Option<Result<Vec<Blocks>, StoreError>> {
+        let (mut all, mut is_open, mut is_available) = (Vec::new(), false, true);
+        for (index, (layer, stripe, checksums)) in self.goal.parts().into_iter().enumerate() {
+            let gather = self
+                .gathers
+                .iter()
+                .find(|gather| gather.stripe().id() == stripe.id())
+                .expect("each stripe was gathered");
+            let mut blocks = image::blocks(stripe, checksums, |place| gather.page(place));
+            if !self.checks.contains_key(&index) && gather.is_complete() {
+                self.checks.extend(CrossCheck::begin(cx, (stripe, checksums), &blocks).map(|check| (index, check)));
+            }
+            if let Some(check) = self.checks.get_mut(&index) {
+                if check.advance(cx) {
+                    is_available &= check.complete(decoder, &mut blocks);
+                    self.wrong.extend((!blocks.contains(&None)).then_some(layer));
+                } else {
+                    is_open = true;
+                }
+            }
+            all.push(blocks);
+        }
+        (!is_open).then_some(if is_available { Ok(all) } else { Err(StoreError::Unavailable) })
+    }
+
+    /// Nobody waits for its open questions any more.
+    fn close(&mut self, cx: &mut GroupCx<'_, '_>) {
+        self.gathers.drain(..).for_each(|gather| gather.close(cx));
+        std::mem::take(&mut self.checks).into_values().for_each(|check| check.close(cx));
     }
 }
 
-/// A coded piece as one piece for each of its blocks.
-fn decoded(piece: Piece, gathers: &[Gather]) -> Vec<Piece> {
-    let PieceContent::Coded { stripe, layer, checksums } = &piece.content else { return vec![piece] };
-    let gather = gathers.iter().find(|gather| gather.stripe().id() == stripe.id()).expect("each stripe was gathered");
-    let blocks = image::blocks(stripe, checksums, |place| gather.page(place));
+/// A coded piece as one piece for each of its blocks, which are the next of `blocks`.
+fn decoded(piece: Piece, blocks: &mut impl Iterator<Item = Blocks>) -> Vec<Piece> {
+    let PieceContent::Coded { layer, checksums, .. } = &piece.content else { return vec![piece] };
+    let blocks = blocks.next().expect("each coded piece is a part of the goal");
     let one = |((block, bytes), checksum): ((u16, Option<Bytes>), &u32)| {
         let checksums = vec![*checksum];
         let content = match bytes {
@@ -152,6 +204,8 @@ pub(crate) struct Ended {
     pub(crate) result: StoreResult,
     /// The batch numbers of which a complete holder has lacked a page.
     pub(crate) gaps: Vec<u32>,
+    /// The layers whose stripes have a wrong page that its holder takes for good.
+    pub(crate) wrong: Vec<LayerKey>,
 }
 
 #[derive(Default)]
@@ -172,7 +226,8 @@ impl Reader {
 
     /// It begins with the next [`Self::take_ended`].
     pub(crate) fn add(&mut self, pg: PgId, client: Client, goal: Goal) {
-        self.waiting.push_back(Job { pg, client, gathers: goal.gathers(), goal, failed: Vec::new(), planning: None });
+        let (failed, planning, checks, wrong) = Default::default();
+        self.waiting.push_back(Job { pg, client, gathers: goal.gathers(), goal, failed, planning, checks, wrong });
     }
 
     /// Nobody waits for the reads of this group any more.
@@ -199,15 +254,21 @@ impl Reader {
         let Some(result) = self.running.get_mut(&id).and_then(|(job, _)| job.advance(cx, &mut self.decoder)) else {
             return;
         };
-        let (Job { pg, client, goal, gathers, .. }, bytes) = self.running.remove(&id).expect("it was just there");
+        let (mut job, bytes) = self.running.remove(&id).expect("it was just there");
+        let (pg, client) = (job.pg, job.client);
         self.running_bytes -= bytes;
         // The filler has a layer salvaged when it cannot rebuild the stripe. A report would make it try again for ever.
         let is_lost = matches!((client, &result), (Client::Encoder(_), Ok(Answer::Captured(layer))) if layer.lost().next().is_some());
-        let gaps =
-            gathers.iter().filter(|gather| gather.has_gap() && !is_lost).map(|gather| gather.stripe().batch().number);
-        let result = if matches!(client, Client::Replica(_)) { for_replica(&goal, result) } else { result };
-        self.ended.push(Ended { pg, client, result, gaps: gaps.collect() });
-        gathers.into_iter().for_each(|gather| gather.close(cx));
+        let gaps = job
+            .gathers
+            .iter()
+            .filter(|gather| gather.has_gap() && !is_lost)
+            .map(|gather| gather.stripe().batch().number);
+        let result = if matches!(client, Client::Replica(_)) { for_replica(&job.goal, result) } else { result };
+        // An encoder replaces the stripe anyway.
+        let wrong = job.wrong.iter().copied().filter(|_| matches!(client, Client::Replica(_))).collect();
+        self.ended.push(Ended { pg, client, result, gaps: gaps.collect(), wrong });
+        job.close(cx);
     }
 
     /// Begins the reads for which there is room, and returns those that have ended.

@@ -95,6 +95,17 @@ fn a_full_pool_has_a_way_out_in_1000_seeds() {
 }
 
 #[test]
+fn a_coded_pool_has_a_way_out_and_tells_the_truth() {
+    run_fresh_seeds(&["--coded-pool"], 10);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn a_coded_pool_has_a_way_out_and_tells_the_truth_in_1000_seeds() {
+    run_seeds(&["--coded-pool"], "random", 1000);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run_fresh_seeds(&["--jobs"], 20);
 }

@@ -135,6 +135,7 @@ pub fn build(world: &mut World) -> Result<(), String> {
             discard: None,
             compress: None,
             pack_after_s: None,
+            accepts_no_spare: false,
         };
         command(world, set)?;
     }

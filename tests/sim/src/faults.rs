@@ -131,7 +131,7 @@ pub struct Faults {
     pub counts: BTreeMap<Fault, u64>,
 }
 
-fn speed_command(speed: RebuildSpeed) -> AdminCommand {
+pub(crate) fn speed_command(speed: RebuildSpeed) -> AdminCommand {
     let (storage_pool, rebuild) = (ObjectRef("pool".to_owned()), Some(speed));
     AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild }
 }
@@ -573,8 +573,7 @@ impl World {
     }
 
     fn set_copies(&mut self, copies: u8, min_isr: u8) {
-        let storage_pool = ObjectRef("pool".to_owned());
-        self.operator().command(AdminCommand::SetStoragePool { storage_pool, copies, min_isr, rebuild: None });
+        self.operator().command(coding::copies_command(copies, min_isr));
     }
 
     fn set_speed(&mut self, speed: RebuildSpeed) {

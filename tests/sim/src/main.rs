@@ -59,10 +59,10 @@ struct Args {
     with: Vec<Fault>,
     /// Kinds of faults that no seed has.
     #[arg(long, value_parser = kind, value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool"])]
+    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool"])]
     without: Vec<Fault>,
     /// Give every pool three copies, two of them in sync, as new pools have.
-    #[arg(long, conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool"])]
+    #[arg(long, conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool"])]
     three_copies: bool,
     /// With one seed that fails: find out which faults it needs.
     #[arg(long)]
@@ -83,6 +83,9 @@ struct Args {
     /// Fill a pool or its chunk tables, and let an administrator free them as the status says.
     #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication", "shares"])]
     full_pool: bool,
+    /// Run a pool with erasure coding that is full, has unequal servers, or loses shards.
+    #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication", "shares", "full_pool"])]
+    coded_pool: bool,
 }
 
 fn main() -> ExitCode {
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         _ if args.replication => scenario(&args, "replication", replication_seed, &sim::sites::REACHED),
         _ if args.shares => scenario(&args, "shares", share_seed, &sim::shares::REACHED),
         _ if args.full_pool => scenario(&args, "full-pool", full_pool_seed, &sim::full_pool::REACHED),
+        _ if args.coded_pool => scenario(&args, "coded-pool", coded_pool_seed, &sim::full_pool::coded::REACHED),
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
@@ -264,6 +268,11 @@ fn share_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
 
 fn full_pool_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
     let outcome = sim::full_pool::run(seed, prints);
+    (outcome.marks, outcome.failure)
+}
+
+fn coded_pool_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
+    let outcome = sim::full_pool::coded::run(seed, prints);
     (outcome.marks, outcome.failure)
 }
 

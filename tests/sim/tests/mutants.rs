@@ -1,8 +1,8 @@
 //! The net holds: code that is broken on purpose, in one way at a time, is found by the simulator within so many seeds.
 //!
 //! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
-//! `MUTANT=name,name` runs some, `MUTANT=replication`, `MUTANT=coding` and `MUTANT=jobs` those of one feature,
-//! `FIRST_SEED=n` begins elsewhere,
+//! `MUTANT=name,name` runs some, `MUTANT=replication`, `MUTANT=coding`, `MUTANT=coded-pool` and `MUTANT=jobs` those of one
+//! feature, `FIRST_SEED=n` begins elsewhere,
 //! `TRACE=1` prints what happens.
 
 use std::sync::Mutex;
@@ -142,7 +142,19 @@ const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutW
 
 const OF_JOBS: [Mutant; 3] = [Mutant::RetakeEachVolumeAlone, Mutant::ExpireEachVolumeAlone, Mutant::SkipReadBack];
 
+const OF_CODED_POOLS: [Mutant; 6] = [
+    Mutant::KeepHollowStripes,
+    Mutant::ShardsTakeSpaceOfWrites,
+    Mutant::AcceptAnyScheme,
+    Mutant::SalvageWithoutRoom,
+    Mutant::HideMissingShards,
+    Mutant::ExpectHoldersBack,
+];
+
 fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
+    if OF_CODED_POOLS.contains(&mutant) {
+        return sim::full_pool::coded::run(seed, prints).failure;
+    }
     if OF_JOBS.contains(&mutant) {
         return sim::jobs::run(seed, prints).failure;
     }
@@ -180,6 +192,7 @@ fn every_mutant_is_found() {
     };
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
+        Some(name) if name == "coded-pool" => OF_CODED_POOLS.contains(mutant),
         Some(name) if name == "jobs" => OF_JOBS.contains(mutant),
         Some(name) if name == "coding" => OF_CODING.contains(mutant) && !has_story(mutant),
         Some(name) => name.split(',').any(|name| name == format!("{mutant:?}")),

@@ -382,6 +382,7 @@ fn bring_up(state: &mut State, arguments: &UpArguments, copies: u8) -> anyhow::R
             discard,
             compress: None,
             pack_after_s: None,
+            accepts_no_spare: false,
         })?;
     }
     let mut given = arguments.device_path.iter();

@@ -19,7 +19,7 @@ fn primaries() -> impl Strategy<Value = u64> {
 
 /// A device with an empty chunk table.
 fn with_free(units: u64, free_units: u64) -> Fill {
-    Fill { units, free_units, freed_units: 0, records: 1 << 32, free_records: 1 << 32 }
+    Fill { units, free_units, records: 1 << 32, free_records: 1 << 32, ..Fill::default() }
 }
 
 proptest! {
@@ -27,14 +27,14 @@ proptest! {
     fn uses_stop_in_the_order_of_the_table(units in units_from(UNITS_IN_ORDER_MIN), primaries in primaries()) {
         for [one, next] in Use::ALL.array_windows() {
             let [first, second] = [one, next].map(|of| of.free_units(units, primaries));
-            let may_be_equal = matches!(one, Use::Growth | Use::UrgentGrowth);
+            let may_be_equal = matches!(one, Use::Growth | Use::UrgentGrowth | Use::Remnant);
             prop_assert!(first > second || may_be_equal && first == second, "{one:?} {first}, {next:?} {second}");
         }
     }
 
     #[test]
-    fn all_uses_but_shards_keep_their_order_on_the_smallest_devices(units in units_from(UNITS_MIN), primaries in primaries()) {
-        let uses = Use::ALL.into_iter().filter(|of| !matches!(of, Use::NewShards | Use::OwnShards));
+    fn all_uses_but_those_of_stripes_keep_their_order_on_the_smallest_devices(units in units_from(UNITS_MIN), primaries in primaries()) {
+        let uses = Use::ALL.into_iter().filter(|of| !matches!(of, Use::NewShards | Use::Remnant | Use::OwnShards));
         prop_assert!(uses.map(|of| of.free_units(units, primaries)).rev().is_sorted());
         let [new, own, install] = [Use::NewShards, Use::OwnShards, Use::Install].map(|of| of.free_units(units, primaries));
         prop_assert!(new > own && new > install);
@@ -52,13 +52,23 @@ proptest! {
     }
 
     #[test]
+    fn shards_never_take_the_space_of_writes_on_a_device_that_loses_by_them(units in units_from(UNITS_IN_ORDER_MIN), primaries in primaries()) {
+        let mut fill = with_free(units, Use::Copy.free_units(units, primaries));
+        let batch = BATCH_UNITS.max(overdraft(units) / 64);
+        while allowance(Use::NewShards, &fill, primaries).is_ok() {
+            (fill.free_units, fill.units_lost_to_coding) = (fill.free_units - batch, fill.units_lost_to_coding + batch);
+        }
+        prop_assert!(fill.free_units >= Use::Write.free_units(units, primaries), "{fill:?}");
+    }
+
+    #[test]
     fn where_writes_hang_what_frees_space_goes_on_and_nothing_grows(units in units_from(UNITS_IN_ORDER_MIN), primaries in primaries()) {
         let full = with_free(units, reserve(units, primaries, CREDIT_UNITS_MIN));
         for of in [Use::Growth, Use::UrgentGrowth, Use::Copy, Use::IncompleteCopy, Use::Write] {
             prop_assert_eq!(allowance(of, &full, primaries), Err(Shortage::Units), "{:?}", of);
         }
-        for of in [Use::NewShards, Use::OwnShards, Use::Install, Use::Loan, Use::Repack] {
-            prop_assert!(allowance(of, &full, primaries) .is_ok_and(|units| units >= CHUNK_UNITS), "{of:?}");
+        for of in [Use::NewShards, Use::Remnant, Use::OwnShards, Use::Install, Use::Loan, Use::Repack] {
+            prop_assert!(allowance(of, &full, primaries).is_ok_and(|units| units >= CHUNK_UNITS), "{of:?}");
         }
         prop_assert!(merges_are_urgent(units, full.free_units, primaries));
     }
@@ -78,8 +88,12 @@ fn writes_of_whole_chunks_go_on_up_to_the_limit_that_managers_plan_with() {
 #[test]
 fn shards_stop_where_the_chunk_table_is_fuller_than_the_space_and_than_its_own_limit() {
     let shards = |free_units, free_records| {
-        allowance(Use::NewShards, &Fill { units: 100_000, free_units, freed_units: 0, records: 100, free_records }, 1)
-            .err()
+        allowance(
+            Use::NewShards,
+            &Fill { units: 100_000, free_units, records: 100, free_records, ..Fill::default() },
+            1,
+        )
+        .err()
     };
     assert_eq!([shards(50_000, 30), shards(50_000, 29), shards(20_000, 20)], [None, Some(Shortage::Records), None]);
 }

@@ -20,7 +20,7 @@ pub(super) const CODE_AFTER: Argument = optional(
 pub(super) const ACCEPT_NO_SPARE: Argument = optional(
     "accept-no-spare",
     Kind::Flag,
-    "Allow a scheme that needs all servers; the shards of a lost server are then not rebuilt until it is replaced",
+    "Allow a scheme, or a third copy, with which stripes need all servers; the shards of a lost server are then not rebuilt until it is replaced",
 );
 pub(super) const NAMES: [&str; 3] = [ERASURE_CODING.name, CODE_AFTER.name, ACCEPT_NO_SPARE.name];
 
@@ -32,8 +32,11 @@ pub(super) fn command(values: &Values, has_other_settings: bool) -> Result<Optio
     let choice = choice.transpose()?;
     let code_after_s = values.text_opt(CODE_AFTER.name).map(|text| parse_span(&text)).transpose()?;
     let accepts_no_spare = values.flag(ACCEPT_NO_SPARE.name);
-    if accepts_no_spare && choice.is_none_or(|choice| choice == CodingChoice::Off) {
-        let remedy = "give --erasure-coding with auto or a scheme, such as 4+1";
+    if accepts_no_spare
+        && choice.is_none_or(|choice| choice == CodingChoice::Off)
+        && values.text_opt("copies").is_none()
+    {
+        let remedy = "give --erasure-coding with auto or a scheme, such as 4+1, or give --copies";
         return Err(invalid("--accept-no-spare needs a scheme".to_owned(), remedy.to_owned()));
     }
     if choice.is_none() && code_after_s.is_none() {
@@ -81,10 +84,12 @@ mod tests {
             let error = set(&[("erasure-coding", "auto"), (other.name, other.kind.sample())]).unwrap_err();
             assert!(error.message.contains("together"), "{}: {error}", other.name);
         }
-        for beside in [("erasure-coding", "off"), ("code-after", "1d"), ("copies", "3")] {
+        for beside in [("erasure-coding", "off"), ("code-after", "1d")] {
             let error = set(&[("accept-no-spare", "true"), beside]).unwrap_err();
             assert_eq!(error.message, "--accept-no-spare needs a scheme");
         }
+        let third = set(&[("accept-no-spare", "true"), ("copies", "3")]);
+        assert!(matches!(third, Ok(Call::Change(AdminCommand::ConfigureStoragePool { accepts_no_spare: true, .. }))));
         assert!(set(&[("erasure-coding", "5+1")]).unwrap_err().remedy.contains("auto, 2+1"));
     }
 }

@@ -429,6 +429,7 @@ pub(super) const VERBS: &[Verb] = &[
                 discard,
                 compress,
                 pack_after_s,
+                accepts_no_spare: v.flag(pool_coding::ACCEPT_NO_SPARE.name),
             })
         },
     ),

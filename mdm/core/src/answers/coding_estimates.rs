@@ -7,8 +7,10 @@ use mdm_api::coding_estimate::{DeviceEstimate, Figures, PoolEstimate};
 use mdm_api::ids::StoragePoolId;
 use mdm_api::model::StoragePool;
 
+use super::schemes::SchemeFit;
 use crate::observed::capacity::reserved_bytes;
 use crate::observed::survey::{Row, Survey};
+use crate::replicated::placement::{Units, slots_in};
 use crate::{Observed, State};
 
 /// The pools whose last estimate is complete. Data servers forget an estimate after some minutes.
@@ -51,7 +53,20 @@ fn of_pool(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &Stora
     sum.reserved_bytes = reserved_bytes(survey, pool).saturating_mul(pool.copies.into());
     (sum.servers, sum.absent_servers) = (servers.len() as u64, Vec::from_iter(absent));
     sum.fault_units = state.fault_units_of(pool) as u64;
-    let refusal = |scheme| Some((scheme, state.choose_scheme(pool, CodingChoice::Scheme(scheme), false).err()?));
+    let fit = SchemeFit::of(state, observed, survey, pool);
+    let refusal = |scheme| {
+        let has_servers = state.choose_scheme(pool, CodingChoice::Scheme(scheme), false).map(drop);
+        Some((scheme, has_servers.and_then(|()| fit.check(state, Some(scheme))).err()?))
+    };
     sum.refusals = sum.figures.schemes.iter().filter_map(|with| refusal(with.scheme)).collect();
+    let units = Units::of(slots_in(state, pool.id).map(|(_, slot)| slot));
+    let widths = sum.figures.schemes.iter().map(|with| with.scheme.width() as u8).chain([pool.copies]);
+    let unusable = widths.filter(|width| usize::from(*width) <= units.0.len()).map(|width| {
+        let usable = u128::from(units.usable_bytes(width)) * u128::from(width);
+        (width, u64::try_from(units.weight().saturating_sub(usable)).unwrap_or(u64::MAX))
+    });
+    // Less than a byte for each unit is lost by rounding.
+    sum.unusable_bytes = unusable.filter(|(width, bytes)| *bytes >= u64::from(*width)).collect();
+    sum.present = pool.scheme();
     Some(sum)
 }

@@ -13,6 +13,7 @@ pub mod places;
 pub(crate) mod projects;
 pub(crate) mod protection;
 pub(crate) mod replication;
+mod schemes;
 pub mod shares;
 mod trash;
 pub mod view;

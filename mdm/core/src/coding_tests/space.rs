@@ -196,3 +196,68 @@ fn a_third_copy_needs_space_for_one_more_parity_shard() {
         assert_eq!(answer.is_ok(), fits, "{coded_gib} GiB : {answer:?}");
     }
 }
+
+/// Two servers of 4 GiB and two of 20 GiB, with so much mirrored data.
+fn unequal(mirrored: u64) -> Live {
+    let mut world = World::new(2, 1, 2, 64);
+    world.add_server(5);
+    world.add_server(5);
+    world.add_volume("db", GIB);
+    let mut live = Live::new(world);
+    live.group_bytes = Some(mirrored / 64);
+    live.pass(4000);
+    live
+}
+
+#[test]
+fn a_scheme_whose_shards_would_fill_the_small_servers_is_refused() {
+    let error = order(&mut unequal(17 * GIB), coding("auto", false)).unwrap_err();
+    assert!(error.message.ends_with("Each stripe needs 3 servers, so the small ones would fill up"), "{error}");
+    order(&mut unequal(8 * GIB), coding("auto", false)).unwrap();
+}
+
+#[test]
+fn a_full_pool_of_equal_servers_may_switch_coding_on() {
+    let mut world = World::new(4, 1, 2, 64);
+    world.add_volume("db", GIB);
+    let mut live = Live::new(world);
+    live.group_bytes = Some(15 * GIB / 2 / 64);
+    live.pass(4000);
+    order(&mut live, coding("auto", false)).unwrap();
+}
+
+#[test]
+fn the_free_space_of_unequal_servers_counts_the_shards_that_new_data_will_need() {
+    let mut live = unequal(0);
+    let free = |live: &Live| {
+        let (state, pool) = (&live.world.state, live.world.state.find_pool(&"pool".into()).unwrap());
+        room(&Survey::of(state, &live.observed), pool).free_bytes / GIB
+    };
+    assert!(free(&live) >= 18, "{}", free(&live));
+    order(&mut live, coding("auto", false)).unwrap();
+    live.pass(4000);
+    // The two small servers hold one shard of every stripe, which is half its data.
+    assert!((12..16).contains(&free(&live)), "{}", free(&live));
+}
+
+#[test]
+fn a_third_copy_takes_the_spare_server_only_on_request() {
+    let mut live = coded(4, 1, "2+1");
+    let three = |accepts_no_spare| AdminCommand::ConfigureStoragePool {
+        storage_pool: "pool".into(),
+        copies: 3,
+        min_isr: 0,
+        rebuild: None,
+        media: None,
+        discard: None,
+        compress: None,
+        pack_after_s: None,
+        accepts_no_spare,
+    };
+    let error = order(&mut live, three(false)).unwrap_err();
+    assert!(
+        error.message.contains("2+2, which leaves no spare server") && error.remedy.ends_with("--accept-no-spare"),
+        "{error}"
+    );
+    order(&mut live, three(true)).unwrap();
+}

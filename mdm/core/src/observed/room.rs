@@ -20,8 +20,8 @@ use crate::replicated::state::State;
 
 pub(crate) use copying::{CopySpace, needs_target};
 pub(crate) use shards::{
-    coded_bytes, coding_figures, growth_if_mirrored, growth_with, holds_mix, packed_shards, position_bytes,
-    saved_by_coding, with_copies,
+    Mix, coded_bytes, coding_figures, growth_if_mirrored, holds_mix, packed_shards, position_bytes, saved_by_coding,
+    with_copies,
 };
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.
@@ -124,10 +124,12 @@ fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -
         (Some(present), spread) => present.min(spread),
     };
     // Writes do not wait for a device that is offline, however full it was.
-    let free = holding
-        .filter(|row| row.is_fit)
-        .filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?))))
-        .min();
+    let free = holding.filter(|row| row.is_fit).filter_map(|row| {
+        let free = usable(row).saturating_sub(used_bytes(row)?);
+        // New data is mirrored first and encoded later. A small server may get more of the shards than of the copies.
+        Some(of_all(row, free).min(shards::data_until_filled(survey, pool, row, free).unwrap_or(u64::MAX)))
+    });
+    let free = free.min();
     let of_copies = counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())));
     let used = of_copies.saturating_add(shards::as_data(survey, pool));
     let free_bytes = capacity_bytes.saturating_sub(used).min(free.unwrap_or(capacity_bytes));

@@ -132,6 +132,7 @@ pub(super) fn admin() -> Vec<Admin> {
             discard: Some(false),
             compress: None,
             pack_after_s: None,
+            accepts_no_spare: false,
         },
         Admin::AddSdsWithRoles {
             name: text("sds2"),

@@ -210,6 +210,7 @@ impl Subject<'_> {
                 discard,
                 compress,
                 pack_after_s,
+                ..
             } => {
                 let changes = [
                     (*copies > 0).then(|| format!("{copies} copies")),

@@ -1,12 +1,21 @@
 //! The room that a device has for each use of space, and offers to the merges of each primary (I56).
 
-use mdm_api::space::{Use, allowance, merges_are_urgent};
+use mdm_api::space::{Fill, UNIT_BYTES, Use, allowance, merges_are_urgent};
 use sds_api::merge::MergeRoom;
 use sds_store::counters::Space;
+use sds_store::store::Store;
 
 /// True if a device has room for this use, beside what thick volumes have reserved.
-pub(super) fn allows(of: Use, space: &Space, primaries: u64) -> bool {
-    allowance(of, &space.without_reservations().fill(), primaries).is_ok()
+pub(super) fn allows(of: Use, store: &Store, primaries: u64) -> bool {
+    allows_after(0, of, store, primaries)
+}
+
+/// The same once so many more units are taken.
+pub(super) fn allows_after(units: u64, of: Use, store: &Store, primaries: u64) -> bool {
+    let units_lost_to_coding = store.shard_bytes().saturating_sub(store.coded_bytes()) / UNIT_BYTES;
+    let space = store.space();
+    let fill = Space { aus_free: space.aus_free.saturating_sub(units), ..space }.without_reservations().fill();
+    allowance(of, &Fill { units_lost_to_coding, ..fill }, primaries).is_ok()
 }
 
 pub(super) fn merge_room(space: &Space, primaries: u64) -> MergeRoom {

@@ -27,7 +27,7 @@ use sds_store::limits::REMOVE_LAYERS_MAX;
 use sds_store::pack::PackDone;
 use sds_store::store::Store;
 
-use super::room::{allows, merge_room};
+use super::room::{allows, allows_after, merge_room};
 use crate::work::Outcome;
 
 /// Who has asked the store.
@@ -142,7 +142,7 @@ impl OpenStore {
 
     /// True if the device has room for this use, beside what thick volumes have reserved.
     pub(crate) fn allows(&self, of: Use) -> bool {
-        allows(of, &self.space(), self.primaries)
+        allows(of, &self.store, self.primaries)
     }
 
     /// The room that it offers to the merges of each primary.
@@ -286,10 +286,7 @@ impl OpenStore {
             }
             _ => 0,
         };
-        units > 0 && {
-            let space = self.space();
-            !allows(Use::Copy, &Space { aus_free: space.aus_free.saturating_sub(units), ..space }, self.primaries)
-        }
+        units > 0 && !allows_after(units, Use::Copy, &self.store, self.primaries)
     }
 
     fn held_first(&self, pg: PgId) -> Option<Token> {

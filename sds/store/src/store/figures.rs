@@ -319,6 +319,11 @@ impl Store {
         self.removals.groups_being_forgotten()
     }
 
+    /// Counts the blocks of a group that were discarded from coded layers. Only a new stripe or copies free their shards.
+    pub fn discarded_coded_blocks(&self, pg: PgId) -> u64 {
+        self.state.table.group(pg).map_or(0, |group| group.discarded_coded_blocks)
+    }
+
     /// The first family of a group from `from` on, and the number of its layers.
     pub fn family_from(&self, pg: PgId, from: FamilyKey) -> Option<(FamilyKey, u64)> {
         self.state.table.group(pg)?.families.range(from..).next().map(|(key, family)| (*key, family.layers()))

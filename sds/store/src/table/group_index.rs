@@ -72,6 +72,8 @@ pub(crate) struct GroupIndex {
     pub(crate) families: BTreeMap<FamilyKey, Family>,
     /// Chunks that may have a layer that holds no data and hides none.
     pub(crate) maybe_empty: ChunkSet,
+    /// The blocks that were discarded from layers that have kept their stripes.
+    pub(crate) discarded_coded_blocks: u64,
 }
 
 impl GroupIndex {

@@ -49,6 +49,8 @@ pub(super) struct Totals {
     /// The space of the shard layers.
     shard_bytes: u64,
     new_layers: u64,
+    /// How often a layer has got a stripe, or lost one.
+    restripes: u64,
 }
 
 /// What one record adds to the figures.
@@ -62,6 +64,8 @@ pub(super) struct Share {
     batch: Option<BatchId>,
     scheme: Option<Scheme>,
     coded_bytes: u64,
+    /// All blocks with data of a coded layer.
+    coded_layer_blocks: u16,
     packed_stripe: Packed,
     shard_bytes: u64,
 }
@@ -86,6 +90,7 @@ impl Share {
             batch,
             scheme,
             coded_bytes,
+            coded_layer_blocks: batch.map_or(0, |_| layer.present.count()),
             packed_stripe,
             shard_bytes,
         }
@@ -202,14 +207,17 @@ impl ChunkTable {
             let family = group.families.get_mut(&layer.family()).expect("a layer is in the index of its family");
             family.bytes = family.bytes + new.bytes - old.bytes;
         }
-        if new.batch != old.batch {
+        if new.batch == old.batch {
+            group.discarded_coded_blocks += u64::from(old.coded_layer_blocks.saturating_sub(new.coded_layer_blocks));
+        } else {
+            self.totals.restripes += 1;
             self.restripe(layer.pg(), slot, old.batch, new.batch);
         }
     }
 
-    /// Counts of all packs and stripes.
+    /// Figures that change with any pack or stripe.
     pub(crate) fn cold_figures(&self) -> [u64; 4] {
-        [self.totals.packs, self.totals.containers, self.totals.cold_units, self.totals.stripes]
+        [self.totals.packs, self.totals.containers, self.totals.cold_units, self.totals.restripes]
     }
 
     /// The entry `seq` of a client changes the layer, which it may have created.

@@ -82,6 +82,10 @@ impl Holder {
         }
     }
 
+    pub(crate) fn bad_pages(&self, layer: LayerKey) -> BlockMap {
+        self.bad.of(layer)
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.bad.0.is_empty() && self.log.is_idle()
     }

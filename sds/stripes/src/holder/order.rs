@@ -130,7 +130,7 @@ impl Order {
             (Work::Put { batch, .. }, None) => Step::Ask(cx.ask_store(Request::Maps { layer: layer_of(*batch) })),
             (Work::Put { batch, pages, limit }, Some(Answer::Maps { present, .. })) => {
                 let layer = layer_of(*batch);
-                if !pages.present.is_within(&present) && !cx.server().has_room(*limit) {
+                if !pages.present.is_within(&present) && !cx.server().has_room((*limit).into()) {
                     return Step::Answer(ShardBody::Refused);
                 }
                 let ask = put(cx, log, layer, present, pages);

@@ -81,3 +81,29 @@ fn a_block_needs_only_its_own_pages_and_fails_alone_without_them() {
         }
     }
 }
+
+/// The shards, with a wrong byte in each page of one.
+fn with_wrong_shard(shards: &[Bytes], wrong: usize) -> Vec<Bytes> {
+    let mut bytes = shards[wrong].to_vec();
+    bytes.iter_mut().step_by(BLOCK_BYTES).for_each(|byte| *byte ^= 1);
+    let mut shards = shards.to_vec();
+    shards[wrong] = bytes.into();
+    shards
+}
+
+#[test]
+fn a_wrong_shard_fails_the_check_of_an_encoding_and_loses_no_block_later() {
+    let (mut random, mut decoder) = (Random(3), Decoder::default());
+    for (scheme, is_packed) in Scheme::ALL.into_iter().flat_map(|scheme| [(scheme, false), (scheme, true)]) {
+        let layer = layer(&mut random, 24, is_packed);
+        let (stripes, shards) = encode(scheme, std::slice::from_ref(&layer));
+        for wrong in 0..scheme.width() {
+            let shards = with_wrong_shard(&shards, wrong);
+            assert!(!decodes(&stripes[0], &shards, &layer.checksums, &mut decoder), "shard {wrong} of {scheme}");
+            let places = (0..scheme.width()).flat_map(|shard| stripes[0].pages().iter().map(move |page| (shard, page)));
+            let pages = BTreeMap::from_iter(places.map(|(shard, page)| ((shard, page), page_of(&shards[shard], page))));
+            let found = cross_checked_blocks(&stripes[0], &layer.checksums, &mut decoder, |place| pages.get(&place));
+            assert!(Vec::from_iter(found.into_iter().flatten()).concat() == layer.data[0], "shard {wrong} of {scheme}");
+        }
+    }
+}

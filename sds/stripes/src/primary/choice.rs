@@ -2,38 +2,11 @@
 
 use mdm_api::coding::Scheme;
 use sds_api::block::CHUNK_BLOCKS;
+use sds_api::recoding::{Choice, CodedSizes, Situation, shard_blocks};
 use sds_api::stripe::{LayerSpace, Stripe};
 
 use crate::image::needed_pages;
 use crate::limits::BATCH_LAYERS;
-
-/// An encoding must save this part of the space.
-const SAVED_PART_MIN: usize = 5;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
-    /// Nothing changes until the layer or the settings do.
-    Stay,
-    /// It may be due when more time has passed.
-    Wait,
-    Encode,
-    Mirror,
-}
-
-/// What is known beside the layer's sizes.
-#[derive(Clone, Copy)]
-pub(super) struct Situation {
-    pub(super) copies: usize,
-    /// `None` if the layer must not be coded.
-    pub(super) scheme: Option<Scheme>,
-    pub(super) saved_blocks_min: usize,
-    /// It has not changed for the pool's time.
-    pub(super) is_cold: bool,
-    /// Its stripe is that old, or the pool is full.
-    pub(super) may_renew: bool,
-    /// There is space for its copies beside its shards.
-    pub(super) has_spare_room: bool,
-}
 
 /// The pages of the image that the stripe's cold blocks need.
 pub(super) fn live_pages(stripe: &Stripe) -> usize {
@@ -50,42 +23,25 @@ pub(super) fn batch_layers(scheme: Scheme, blocks: impl Iterator<Item = u16>) ->
 }
 
 pub(super) fn choose(layer: &LayerSpace, situation: Situation) -> Choice {
-    let Situation { copies, scheme, saved_blocks_min, is_cold, may_renew, has_spare_room } = situation;
-    let (blocks, stored, unpacked) =
-        (usize::from(layer.blocks), usize::from(layer.stored), usize::from(layer.unpacked));
-    let coded = |scheme: Scheme, image: usize| scheme.width() * image.div_ceil(scheme.data()).max(1);
-    let pays = |before: usize, after: usize| {
-        let saved = before.saturating_sub(after);
-        saved >= saved_blocks_min.max(1) && saved * SAVED_PART_MIN >= before
-    };
+    let (blocks, stored) = (usize::from(layer.blocks), usize::from(layer.stored));
     let Some(stripe) = &layer.stripe else {
         // A compressed layer gives an image of about its present size.
-        let is_wanted = scheme.is_some_and(|scheme| pays(copies * stored, coded(scheme, blocks.min(stored))));
-        return match (is_wanted, is_cold) {
+        let pays = |scheme| situation.pays(situation.copies * stored, shard_blocks(scheme, blocks.min(stored)));
+        return match (situation.scheme.is_some_and(pays), situation.is_cold) {
             (false, _) => Choice::Stay,
             (true, false) => Choice::Wait,
             (true, true) => Choice::Encode,
         };
     };
-    let Some(scheme) = scheme else { return Choice::Mirror };
-    let cold = usize::from(stripe.cold.count());
-    let image = live_pages(stripe) + blocks.saturating_sub(cold);
-    let present = copies * stored + stripe.scheme().width() * usize::from(stripe.pages().count());
-    // Copies would be compressed as well as the stripe is.
-    let (mirrored, fresh) = (copies * unpacked * image.min(blocks) / blocks.max(1), coded(scheme, image));
-    let is_worn = 2 * present.saturating_sub(fresh) >= mirrored.saturating_sub(fresh) && present > fresh;
-    let is_elsewhere = stripe.scheme() != scheme;
-    // A stripe that is still whole stays. The size of its copies is only an estimate, and they would be encoded again.
-    let is_wasteful = present > mirrored.max(fresh) && has_spare_room;
-    if is_wasteful && !is_cold || (is_wasteful || is_elsewhere) && !pays(mirrored, fresh) {
-        Choice::Mirror
-    } else if is_elsewhere || is_worn && may_renew && pays(mirrored, fresh) {
-        Choice::Encode
-    } else if is_worn {
-        Choice::Wait
-    } else {
-        Choice::Stay
-    }
+    let image = live_pages(stripe) + blocks.saturating_sub(stripe.cold.count().into());
+    situation.choose(CodedSizes {
+        scheme: stripe.scheme(),
+        shards: stripe.scheme().width() * usize::from(stripe.pages().count()),
+        plain: stored,
+        // Copies would be compressed as well as the stripe is.
+        mirrored: usize::from(layer.unpacked) * image.min(blocks) / blocks.max(1),
+        image,
+    })
 }
 
 #[cfg(test)]
@@ -102,14 +58,7 @@ mod tests {
     }
 
     fn cold() -> Situation {
-        Situation {
-            copies: 2,
-            scheme: scheme("4+1"),
-            saved_blocks_min: 32,
-            is_cold: true,
-            may_renew: true,
-            has_spare_room: true,
-        }
+        Situation::at_rest(2, scheme("4+1"), 32)
     }
 
     fn plain(blocks: u16, stored: u16) -> LayerSpace {
@@ -143,7 +92,7 @@ mod tests {
             [0, 2, 3].map(|segments| choose(&coded(segments), cold())),
             [Choice::Stay, Choice::Stay, Choice::Encode]
         );
-        assert_eq!(choose(&coded(3), Situation { may_renew: false, ..cold() }), Choice::Wait);
+        assert_eq!(choose(&coded(3), Situation { is_old: false, ..cold() }), Choice::Wait);
     }
 
     #[test]
@@ -169,8 +118,30 @@ mod tests {
         }
     }
 
+    /// The same chunk, of which only the first blocks were not discarded.
+    fn discarded(blocks: u16) -> LayerSpace {
+        let mut layer = coded(0);
+        layer.stripe = layer.stripe.and_then(|stripe| stripe.restricted_to((0..blocks).collect())).map(Box::new);
+        (layer.blocks, layer.unpacked) = (blocks, blocks.next_multiple_of(16));
+        layer
+    }
+
+    #[test]
+    fn without_spare_room_a_stripe_shrinks_once_discards_free_a_fifth_whatever_its_age() {
+        let short = Situation { has_spare_room: false, is_cold: false, is_old: false, ..cold() };
+        let shrink = |by_copies| Choice::Shrink { by_stripe: true, by_copies };
+        assert_eq!(
+            [224, 192, 48, 1].map(|blocks| choose(&discarded(blocks), short)),
+            [Choice::Stay, shrink(false), shrink(true), shrink(true)]
+        );
+        assert_eq!(choose(&discarded(224), Situation { is_full: true, ..short }), shrink(false));
+        assert_eq!(choose(&coded(2), Situation { is_full: true, ..short }), Choice::Stay, "overwrites free nothing");
+        let off = Situation { scheme: None, ..short };
+        assert_eq!(choose(&discarded(48), off), Choice::Shrink { by_stripe: false, by_copies: true });
+    }
+
     #[test]
     fn a_stripe_of_another_scheme_moves_whatever_its_age() {
-        assert_eq!(choose(&coded(0), Situation { scheme: scheme("2+1"), may_renew: false, ..cold() }), Choice::Encode);
+        assert_eq!(choose(&coded(0), Situation { scheme: scheme("2+1"), is_old: false, ..cold() }), Choice::Encode);
     }
 }

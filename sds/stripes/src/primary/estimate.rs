@@ -7,11 +7,12 @@ use mdm_api::coding_estimate::{Figures, Usage};
 use mdm_api::ids::PgId;
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES};
 use sds_api::merge::segment_space;
+use sds_api::recoding::{Choice, Situation};
 use sds_api::stripe::{ImageLayout, LayerSpace};
 use sds_store::pack::estimate::{Trial, is_worthwhile};
 use sds_store::store::{COLD_MEMORY_BYTES, POSITION_MEMORY_BYTES, SampledLayer, record_memory_bytes};
 
-use super::choice::{Choice, Situation, batch_layers, choose, live_pages};
+use super::choice::{batch_layers, choose, live_pages};
 
 /// What compression has made of some layers, by the number of their units. Empty if the pool does not compress.
 struct Trials(BTreeMap<u16, VecDeque<Trial>>);
@@ -119,14 +120,7 @@ impl Tally {
         self.figures.excluded_bytes += u64::from(stays_mirrored) * copy.bytes * times;
         for with in &mut self.figures.schemes {
             let scheme = with.scheme;
-            let situation = Situation {
-                copies: copies.into(),
-                scheme: (!stays_mirrored).then_some(scheme),
-                saved_blocks_min,
-                is_cold: true,
-                may_renew: true,
-                has_spare_room: true,
-            };
+            let situation = Situation::at_rest(copies.into(), (!stays_mirrored).then_some(scheme), saved_blocks_min);
             if choose(&space, situation) != Choice::Encode {
                 with.usage.add(copy, times);
                 with.small_bytes += u64::from(!stays_mirrored) * copy.bytes * times;

@@ -2,6 +2,8 @@
 //!
 //! A pass over all batches runs in each term, whenever a holder is new or back, and daily. It makes a device complete. A former holder
 //! is released only after a pass that has written or read every page of its successor (I46).
+//!
+//! A holder is reported as incomplete as soon as a gap is found. A pause holds back repairs, but not the search for gaps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,6 +70,10 @@ pub(super) struct Filler {
     whole: BTreeSet<Target>,
     unfilled: BTreeSet<Target>,
     proven: (BTreeSet<Target>, Nanos),
+    /// The targets whose gaps are being repaired outside of a pass.
+    repairing: BTreeSet<Target>,
+    /// A pause has held back repairs.
+    has_deferred: bool,
     lost_stripes: u64,
     /// The batch number of one lost stripe. As long as that lives, no new pass can find the group whole.
     first_lost: Option<u32>,
@@ -102,12 +108,12 @@ impl Filler {
         };
         let complete = self
             .whole
-            .iter()
+            .difference(&self.repairing)
             .find(completes)
             .map(|target| PgChangeKind::ShardsComplete(target.position, target.device));
         let mut proven = self.proven.0.iter().filter(|_| cx.now().ms_since(self.proven.1) < PROOF_MS);
-        // The managers then know that the holders which are away are needed.
-        let lacking = self.unfilled.iter().find(|target| !completes(target));
+        let lacking = self.unfilled.union(&self.repairing).find(|target| !completes(target));
+        let lacking = lacking.filter(|_| !mutants::is_on(Mutant::HideMissingShards));
         let incomplete = lacking.map(|target| PgChangeKind::ShardsIncomplete(target.position, target.device));
         complete.or(incomplete).or_else(|| {
             proven.find_map(|target| Some(PgChangeKind::ReleaseShards(target.position, releasable(cx, group, target)?)))
@@ -122,7 +128,7 @@ impl Filler {
         encoder: &mut Encoder,
         sweeper: &mut Sweeper,
     ) {
-        self.follow_targets(Target::all(cx, group));
+        self.follow_targets(Target::all(cx, group), cx.is_paused());
         while self.wanted.len() > cx.server().wanted_max() {
             self.wanted.pop_last(); // Their holders report them again.
         }
@@ -130,15 +136,20 @@ impl Filler {
             let stage = self.advance_stage(cx, group, (stage, is_of_pass), decoder, (encoder, sweeper));
             self.work = stage.map(|stage| (stage, is_of_pass));
         }
+        if self.work.is_none() {
+            self.repairing.clear();
+        }
         // The store shows a new stripe for certain only once its entry is committed.
         if self.work.is_none() && (encoder.is_committed() || mutants::is_on(Mutant::FillBeforeOrdered)) {
             self.work = self.begin_work(cx, group);
         }
     }
 
-    /// What is known of a target ends when it changes. A new one needs a new pass.
-    fn follow_targets(&mut self, targets: BTreeSet<Target>) {
-        if !targets.is_subset(&self.targets) {
+    /// What is known of a target ends when it changes. A new one needs a new pass. So do deferred repairs, when the pause ends or
+    /// another holder goes.
+    fn follow_targets(&mut self, targets: BTreeSet<Target>, is_paused: bool) {
+        if !targets.is_subset(&self.targets) || self.has_deferred && (!is_paused || targets != self.targets) {
+            self.has_deferred = false;
             self.work.iter_mut().for_each(|(_, is_of_pass)| *is_of_pass = false);
             (self.pass, self.next_pass) = (None, Backoff::default());
         }
@@ -147,7 +158,7 @@ impl Filler {
             .iter_mut()
             .flat_map(|pass| [&mut pass.whole, &mut pass.proven, &mut pass.reading, &mut pass.unfilled]);
         of_pass
-            .chain([&mut self.whole, &mut self.unfilled, &mut self.proven.0])
+            .chain([&mut self.whole, &mut self.unfilled, &mut self.repairing, &mut self.proven.0])
             .for_each(|known| known.retain(|target| targets.contains(target)));
         self.targets = targets;
     }
@@ -220,6 +231,15 @@ impl Filler {
                         BTreeSet::from_iter(self.wanted.extract_if(listing.from..=listing.through(), |_| true));
                     let (from, mut gaps) = (listing.from, gaps(listing));
                     gaps.retain(|batch, _| is_of_pass || batch.number == from || wanted.contains(&batch.number));
+                    let lacking = gaps.values().flatten().filter(|gap| gap.is_needed(cx) && gap.has_sources(cx, group));
+                    for target in lacking.flat_map(|gap| gap.missing.keys()) {
+                        if is_of_pass {
+                            self.whole.remove(target);
+                            self.unfilled.insert(*target);
+                        } else {
+                            self.repairing.insert(*target);
+                        }
+                    }
                     stage = Stage::Repairing(gaps, None);
                 }
                 Stage::Repairing(_, running @ Some(_)) => {
@@ -239,7 +259,12 @@ impl Filler {
                 }
                 Stage::Repairing(waiting, running) => {
                     let first = waiting.first_entry()?;
-                    let Some(slot) = cx.take_slot(urgency(cx, group, first.get())) else { return Some(stage) };
+                    let urgency = urgency(cx, group, first.get());
+                    if urgency < cx.cx.budget.least {
+                        self.defer(cx, &first.remove());
+                        continue;
+                    }
+                    let Some(slot) = cx.take_slot(urgency) else { return Some(stage) };
                     let (batch, gaps) = first.remove_entry();
                     *running = Some((Box::new(Repair::new(batch, gaps)), slot));
                 }
@@ -254,14 +279,41 @@ impl Filler {
         }
     }
 
+    /// These gaps wait for the end of the pause.
+    fn defer(&mut self, cx: &GroupCx<'_, '_>, gaps: &[Gap]) {
+        self.has_deferred = true;
+        for gap in gaps {
+            match &mut self.pass {
+                _ if gap.is_needed(cx) => gap.missing.keys().for_each(|target| self.note_unfilled(*target)),
+                // Its stripe may have passed to another layer. The next pass sees that.
+                Some(pass) => gap.missing.keys().for_each(|target| pass.lose(target)),
+                None => {}
+            }
+        }
+    }
+
+    /// It stays incomplete until a later pass has filled it.
+    fn note_unfilled(&mut self, target: Target) {
+        let of_pass = self.pass.as_mut().map(|pass| (&mut pass.whole, &mut pass.proven, &mut pass.unfilled));
+        for (whole, proven, unfilled) in
+            of_pass.into_iter().chain([(&mut self.whole, &mut self.proven.0, &mut self.unfilled)])
+        {
+            whole.remove(&target);
+            proven.remove(&target);
+            unfilled.insert(target);
+        }
+    }
+
     fn note_single_repair(&mut self, now: Nanos, repaired: &Repaired) {
         if repaired.lost.is_empty() && repaired.unfilled.is_empty() {
             self.after_failure = Backoff::default();
             return;
         }
         self.after_failure.fail(now, RETRY_MS_MAX);
+        repaired.unfilled.iter().for_each(|target| self.note_unfilled(*target));
+        self.pass.iter_mut().for_each(|pass| pass.has_gaps |= !repaired.unfilled.is_empty());
         // Only a pass counts what is lost, and tries again by itself.
-        if self.lost_stripes == 0 {
+        if self.lost_stripes == 0 || !repaired.unfilled.is_empty() {
             self.next_pass.until = self.next_pass.until.min(self.after_failure.until);
         }
     }

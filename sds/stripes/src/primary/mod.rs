@@ -12,6 +12,7 @@ mod sweeper;
 use mdm_api::config::{PgChangeKind, PgConfig};
 use mdm_api::epoch::{Nanos, Term};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::block::LayerKey;
 use sds_replica::{Replica, Role};
 
 use self::ages::Ages;
@@ -101,6 +102,11 @@ impl Coder {
     /// A holder lacks good pages of this batch.
     pub(crate) fn note_damage(&mut self, number: u32) {
         self.leading.iter_mut().for_each(|own| own.filler.want(number));
+    }
+
+    /// The stripes of these layers have a wrong page that its holder takes for good. They end when the layers are mirrored again.
+    pub(crate) fn note_wrong_shards(&mut self, layers: &[LayerKey]) {
+        self.leading.iter_mut().for_each(|own| layers.iter().for_each(|layer| own.encoder.salvage(*layer)));
     }
 
     /// Goes on with everything, as far as it can.

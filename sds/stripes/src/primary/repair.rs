@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
@@ -25,6 +26,22 @@ pub(super) struct Gap {
     pub(super) layer: LayerKey,
     pub(super) stripe: sds_api::stripe::Stripe,
     pub(super) missing: BTreeMap<Target, BlockMap>,
+}
+
+impl Gap {
+    /// False if its stripe has ended or passed to another layer since the list.
+    pub(super) fn is_needed(&self, cx: &GroupCx<'_, '_>) -> bool {
+        cx.server().stripe_of(self.layer).is_some_and(|now| now.id() == self.stripe.id())
+    }
+
+    /// True if enough other holders can be asked. If not, the repair is urgent, and its result says whether the stripe is lost.
+    pub(super) fn has_sources(&self, cx: &GroupCx<'_, '_>, group: &Group<'_>) -> bool {
+        let has_shard = |device: &DeviceId| {
+            cx.server().link(*device).is_some() && self.missing.keys().all(|target| target.device != *device)
+        };
+        let row = group.config.row(self.stripe.scheme());
+        row.is_some_and(|row| row.holders().filter(has_shard).count() >= row.scheme.data())
+    }
 }
 
 /// What came of a repair.
@@ -78,7 +95,7 @@ impl Repair {
         let outcomes: Vec<Outcome> = outcomes.into_iter().collect::<Option<_>>()?;
         let mut puts = BTreeMap::<Target, BTreeMap<u16, _>>::new();
         for ((gap, gather), outcome) in self.gaps.drain(..).zip(outcomes) {
-            let is_needed = cx.server().stripe_of(gap.layer).is_some_and(|now| now.id() == gap.stripe.id());
+            let is_needed = gap.is_needed(cx);
             for (target, missing) in gap.missing {
                 let shard = source_of(&target);
                 let pages = gap

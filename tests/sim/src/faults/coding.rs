@@ -65,6 +65,23 @@ pub fn coding_command(pool: &str, choice: CodingChoice, after_s: u64) -> AdminCo
     })
 }
 
+/// The pool gets so many copies, even if their parity takes its spare server.
+pub fn copies_command(copies: u8, min_isr: u8) -> AdminCommand {
+    let (rebuild, media, discard, compress, pack_after_s) = Default::default();
+    let (storage_pool, accepts_no_spare) = ("pool".into(), true);
+    AdminCommand::ConfigureStoragePool {
+        storage_pool,
+        copies,
+        min_isr,
+        rebuild,
+        media,
+        discard,
+        compress,
+        pack_after_s,
+        accepts_no_spare,
+    }
+}
+
 /// The volume's tree stays mirrored, or may be coded again.
 pub fn exclusion_command(volume: &str, stays_mirrored: bool) -> AdminCommand {
     AdminCommand::Coding(CodingCommand::SetVolume { volume: volume.into(), stays_mirrored })

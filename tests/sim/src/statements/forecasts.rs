@@ -10,6 +10,7 @@ use mdm_api::control::PeerRole;
 use mdm_api::ids::{DeviceId, VolumeId};
 use mdm_api::model::{DeviceState, Sds};
 use mdm_api::remedy::Remedy;
+use sds_api::blockmap::BlockMap;
 
 use super::LAG;
 use super::places::{Extent, Place, unit};
@@ -71,8 +72,22 @@ impl World {
     }
 
     /// S3: each group really has as many copies and shards to spare as `status` says.
-    fn check_failures_survived(&self, view: &SystemView) -> Result<(), String> {
-        let (Some(said), Some(state)) = (view.assessment.failures_survived(), self.state()) else { return Ok(()) };
+    pub(crate) fn check_failures_survived(&mut self) -> Result<(), String> {
+        let said = |world: &Self| world.view()?.assessment.failures_survived().map(usize::from);
+        let is_true = |world: &Self| world.failures_survived().zip(said(world)).is_none_or(|(real, said)| real >= said);
+        if self.watch_until(LAG, is_true)? {
+            return Ok(());
+        }
+        Err(self.wrong(&format!(
+            "S3: a group survives {:?} failures, and status says {:?}",
+            self.failures_survived(),
+            said(self)
+        )))
+    }
+
+    /// The least over all groups and stripes. Shards that are missing, or known to be bad, do not count.
+    pub(crate) fn failures_survived(&self) -> Option<usize> {
+        let state = self.state()?;
         let working_units = |devices: &mut dyn Iterator<Item = DeviceId>| {
             let servers = devices.filter_map(|device| {
                 let sds = &state.sds()[&state.devices().get(&device)?.sds];
@@ -88,18 +103,32 @@ impl World {
             });
             of_rows.chain([working_units(&mut config.isr.iter().copied()).saturating_sub(1)])
         });
-        match spare.min() {
-            Some(spare) if spare < said.into() => {
-                Err(self.wrong(&format!("S3: a group survives {spare} failures, and status says {said}")))
-            }
-            _ => Ok(()),
-        }
+        let held = self.held_shards();
+        let bad_pages = |holder: DeviceId, layer| {
+            let stripes = self.data_nodes().flat_map(|server| server.stripes()).find(|(device, _)| *device == holder);
+            stripes.map(|(_, stripes)| stripes.bad_pages(layer)).unwrap_or_default()
+        };
+        let of_stripes = self.named_stripes().into_iter().filter_map(|(config, stripe)| {
+            let mut holders = config.row(stripe.scheme())?.iter().filter_map(|(id, position)| {
+                let (holder, layer) = (position.holder?, stripe.batch().layer(config.pg, id));
+                let good = held.get(&holder)?.get(&layer)?.difference(bad_pages(holder, layer));
+                BlockMap::from(stripe.pages()).is_within(&good).then_some(holder)
+            });
+            Some(working_units(&mut holders).saturating_sub(stripe.scheme().data()))
+        });
+        spare.chain(of_stripes).min()
     }
 
     /// S3: asks whether the host or the fault set of a data server can be stopped, and stops it for a while after a yes.
     pub(crate) fn try_stop(&mut self, place: usize, extent: Extent) -> Result<(), String> {
-        let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
-        self.check_failures_survived(&view)?;
+        let Some(mut view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else {
+            return Ok(());
+        };
+        let asked_at = self.core.now;
+        self.check_failures_survived()?;
+        if self.core.now > asked_at {
+            view = self.view().ok_or("liveness: no manager leads")?;
+        }
         let own = Place::around(&view, server_at(&view, place)?, extent);
         let managers = Vec::from_iter(own.managers.iter().filter_map(|mdm| self.node_of(PeerRole::Mdm(mdm.id))));
         let servers = Vec::from_iter(own.servers.iter().filter_map(|sds| self.node_of(PeerRole::Sds(sds.id))));

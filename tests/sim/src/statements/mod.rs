@@ -4,6 +4,7 @@
 
 mod evidence;
 mod forecasts;
+mod gains;
 mod incident;
 mod operator;
 mod places;

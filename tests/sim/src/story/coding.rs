@@ -12,6 +12,7 @@
 //! rebuild-sends 3.1          whether at most so many bytes were sent for each byte of a rebuilt shard
 //! shard-reads 3000           whether at most so many pages of shards were read since the servers started
 //! rot-shard sds0             the first page of its first shard layer goes bad
+//! falsify-shard sds0         a stopped server without copies gets a wrong page with a right checksum
 //! overwrite 64               so many blocks at the start of each chunk
 //! fullest 20                 how full any device gets in so many seconds
 //! rows                       who holds which shards
@@ -27,6 +28,7 @@ use crate::check::copies::Copy;
 use crate::clock::{MS, SECOND};
 use crate::faults::coding::{coding_command, exclusion_command};
 use crate::history::BLOCK;
+use crate::host::Host;
 use crate::workload::write;
 use crate::world::World;
 
@@ -105,6 +107,12 @@ impl Story {
                 Ok(at_most(stripes.map(|(_, stripes)| stripes.counters().read_pages as f64).sum(), parsed(most)?))
             }
             ["rot-shard", host] => self.rot_shard(host),
+            ["falsify-shard", host] => {
+                let node = self.node(host)?;
+                self.world.note_damage(node, 0);
+                let Host::Sds(host) = &mut self.world.hosts[node] else { return Err("no data server".to_owned()) };
+                Copy::open(&mut host.slots[0].disk)?.falsify().map(|_| Vec::new())
+            }
             ["overwrite", count] => {
                 for chunk in 0..self.world.core.plan.chunks {
                     let drawn = write(&mut self.world.core.history, 0, chunk * CHUNK, parsed::<usize>(count)? * BLOCK);
@@ -117,11 +125,7 @@ impl Story {
                 let mut most = 0;
                 for _ in 0..10 * parsed::<u64>(seconds)? {
                     self.world.run_for(100 * MS);
-                    let spaces =
-                        self.world.data_nodes().flat_map(|server| server.open_stores()).map(|(_, store)| store.space());
-                    most = spaces
-                        .map(|space| 100 - 100 * (space.aus_unused() + space.aus_quarantined) / space.aus_total)
-                        .fold(most, u64::max);
+                    most = self.world.fullest_percent().max(most);
                 }
                 Ok(vec![format!("{} % at most", most.next_multiple_of(5))])
             }

@@ -9,15 +9,15 @@
 //! ```
 
 use mdm_api::capacity::{Compress, PACK_AFTER_S};
-use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
+use mdm_api::coding::{CodingChoice, Scheme};
 use mdm_api::coding_estimate::{PoolEstimate, Usage};
 use mdm_api::command::AdminCommand;
 use mdm_view::coding_estimate::Forecast;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, CHUNK_BLOCKS};
 
 use super::coding::parsed;
-use super::{BOUND, CHUNK, Story};
-use crate::clock::{MS, SECOND};
+use super::{CHUNK, Story};
+use crate::clock::SECOND;
 use crate::cluster::command;
 use crate::faults::capacity::compress_command;
 use crate::faults::coding::coding_command;
@@ -34,14 +34,14 @@ impl Story {
         match words {
             ["estimate", scheme] => {
                 let scheme = (*scheme != "auto").then(|| parsed(scheme)).transpose()?;
-                let estimate = self.estimate(scheme)?;
+                let estimate = self.world.coding_estimate(scheme)?;
                 let (verdict, _) = Forecast::of(&estimate, scheme).ok_or("it lacks the scheme")?.text();
                 let absent = estimate.absent_servers.iter().map(|name| format!("without {name}"));
                 Ok(std::iter::once(verdict).chain(absent).collect())
             }
             ["encode-as-estimated", scheme] => self.encode_as_estimated(parsed(scheme)?),
             ["estimated-space"] => {
-                let (found, estimate) = (self.settled_usage(), self.estimate(None)?);
+                let (found, estimate) = (self.settled_usage(), self.world.coding_estimate(None)?);
                 let error = 100.0 * estimate.figures.mirrored.bytes.abs_diff(found.bytes) as f64 / found.bytes as f64;
                 let word = if error <= ERROR_PERCENT_MAX { "right" } else { "wrong" };
                 let part = if 2 * estimate.sampled_layers <= found.records { "at most half" } else { "most" };
@@ -57,21 +57,6 @@ impl Story {
             ["sprinkle", most] => self.sprinkle(parsed(most)?),
             _ => Err("no such command".to_owned()),
         }
-    }
-
-    fn estimate(&mut self, scheme: Option<Scheme>) -> Result<PoolEstimate, String> {
-        command(
-            &mut self.world,
-            AdminCommand::Coding(CodingCommand::Estimate { storage_pool: "pool".into(), scheme }),
-        )?;
-        for _ in 0..BOUND / (200 * MS) {
-            if let Some((_, estimate)) = self.world.view().and_then(|mut view| view.extra.coding_estimates.pop_first())
-            {
-                return Ok(estimate);
-            }
-            self.world.run_for(200 * MS);
-        }
-        Err("the estimate is not complete".to_owned())
     }
 
     /// What all devices take, once that stands still.
@@ -95,7 +80,7 @@ impl Story {
 
     fn encode_as_estimated(&mut self, scheme: Scheme) -> Result<Vec<String>, String> {
         let unchanged = self.settled_usage();
-        let mut estimates = vec![("before", self.estimate(Some(scheme))?)];
+        let mut estimates = vec![("before", self.world.coding_estimate(Some(scheme))?)];
         let after_estimate = self.settled_usage();
         if (after_estimate.bytes, after_estimate.records) != (unchanged.bytes, unchanged.records) {
             return Ok(vec!["the estimate has changed the data".to_owned()]);
@@ -107,7 +92,7 @@ impl Story {
         let mirrored = self.settled_usage();
         command(&mut self.world, coding_command("pool", CodingChoice::Scheme(scheme), 1))?;
         let coded = self.settled_usage();
-        estimates.push(("after", self.estimate(Some(scheme))?));
+        estimates.push(("after", self.world.coding_estimate(Some(scheme))?));
         let mut wrong = Vec::new();
         for (time, PoolEstimate { figures, .. }) in estimates {
             let with = figures.schemes.iter().find(|with| with.scheme == scheme).ok_or("it lacks the scheme")?.usage;

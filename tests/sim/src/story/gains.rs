@@ -10,30 +10,17 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::advice::Plan;
 use mdm_api::command::{AdminCommand, NewSnapshot};
 use mdm_api::text::size;
 use sdc_client::io::IoRequest;
 
 use super::{CHUNK, Story};
-use crate::clock::{SECOND, Time};
-use crate::cluster::command;
+use crate::clock::SECOND;
 use crate::history::{BLOCK, written};
 use crate::workload::{Drawn, write};
 
-/// Within this time, entries are applied, layers are merged and measured, and freed units are usable.
-const SETTLED: Time = 45 * SECOND;
-
 fn number(word: &str) -> Result<u64, String> {
     word.parse().map_err(|_| format!("{word} is no number"))
-}
-
-/// The bytes and records in the answer of `can remove`.
-fn figures(text: &str) -> Option<[f64; 2]> {
-    let words: Vec<&str> = text.split(' ').collect();
-    let ["About", amount, unit, "of", "space,", "and", records, ..] = words[..] else { return None };
-    let power = ["B", "KiB", "MiB"].iter().position(|known| *known == unit)?;
-    Some([amount.parse::<f64>().ok()? * f64::from(1 << (10 * power)), records.parse().ok()?])
 }
 
 impl Story {
@@ -65,7 +52,7 @@ impl Story {
                 let gain = |id| view.extra.snapshot_gains.get(id).map(|gain| size(gain.freed_bytes()));
                 Ok(snapshots.map(|one| format!("{} {}", one.name, gain(&one.id).as_deref().unwrap_or("-"))).collect())
             }
-            ["remove-as-forecast", ref snapshots @ ..] => self.remove_as_forecast(snapshots),
+            ["remove-as-forecast", ref snapshots @ ..] => self.world.remove_as_forecast(snapshots),
             ["visits", seconds, "s"] => {
                 let before = self.layers_visited();
                 self.world.run_for(number(seconds)? * SECOND);
@@ -77,34 +64,5 @@ impl Story {
 
     fn layers_visited(&self) -> u64 {
         self.world.data_nodes().map(|node| node.layers_visited()).sum()
-    }
-
-    /// The bytes and records that one copy of all data takes or reserves, as the stores count them.
-    fn taken_when_settled(&mut self) -> [f64; 2] {
-        self.world.run_for(SETTLED);
-        let sum = |figure: fn(&sds_store::counters::Space) -> u64| {
-            self.sum(|stats| stats.devices.iter().filter_map(|one| one.store).map(|(space, _)| figure(&space)).sum())
-        };
-        let units = sum(|space| space.aus_total + space.aus_owed - space.aus_unused() - space.aus_quarantined);
-        let records = sum(|space| space.records_total - space.records_free);
-        [units * mdm_api::space::UNIT_BYTES, records].map(|all| all as f64 / f64::from(self.world.core.plan.copies))
-    }
-
-    fn remove_as_forecast(&mut self, snapshots: &[&str]) -> Result<Vec<String>, String> {
-        let before = self.taken_when_settled();
-        let (mut said, mut forecast) = (Vec::new(), [0.0; 2]);
-        for finding in self.world.can(Plan::Remove, snapshots)?.findings {
-            let [bytes, records] = figures(&finding.text).ok_or_else(|| finding.text.clone())?;
-            forecast = [forecast[0] + bytes, forecast[1] + records];
-            said.push(format!("{}: {}", finding.title, finding.text));
-        }
-        for snapshot in snapshots {
-            command(&mut self.world, AdminCommand::RemoveVolume { volume: (*snapshot).into(), only_snapshot: true })?;
-        }
-        let after = self.taken_when_settled();
-        let freed = [before[0] - after[0], before[1] - after[1]];
-        let is_near = forecast.iter().zip(freed).all(|(said, real)| (said - real).abs() <= real / 10.0);
-        said.push(format!("{} and {} records came free", size(freed[0] as u64), freed[1]));
-        if is_near { Ok(said) } else { Err(format!("the forecast was wrong: {said:?}")) }
     }
 }

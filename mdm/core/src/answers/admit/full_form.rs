@@ -26,6 +26,7 @@ pub(super) fn of(command: Admin) -> Admin {
                 discard,
                 compress,
                 pack_after_s,
+                accepts_no_spare: false,
             }
         }
         Admin::AddSds { name, protection_domain, fault_set, addresses } => {

@@ -186,6 +186,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         let to = state.find_device(&device).ok().map(|found| possible_growth(state, observed, found)).transpose()?;
         return Ok(Admin::GrowDevice { device, to });
     }
+    let command = removal::keep_spare(state, command)?;
     let footprint = command.footprint();
     check_server_feature(state, observed, &footprint)?;
     jobs::check_move(state, observed, &footprint)?;

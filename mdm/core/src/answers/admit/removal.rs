@@ -14,11 +14,13 @@ use mdm_api::text::size;
 
 use super::refuse;
 use crate::answers::alerts::remedies::{device_title, text};
+use crate::answers::schemes::SchemeFit;
 use crate::observed::kept::is_needed;
 use crate::observed::survey::Survey;
 use crate::observed::trash::lasting_bytes;
 use crate::observed::{kept, room};
 use crate::replicated::affected::{devices_removed, volumes_in};
+use crate::replicated::apply::rows::needed_shards;
 use crate::replicated::names::named;
 use crate::replicated::placement::slots;
 use crate::{Observed, State};
@@ -44,7 +46,10 @@ pub(super) fn accepted(state: &State, command: Admin) -> Result<Admin, CommandEr
     let (mut lost, mut last) = (lost, last.concat());
     for device in &leaving {
         let configs = state.pgs.with_shards_on(*device).map(|record| &record.config);
-        for config in configs.filter(|config| state.loses_stripes(config, |holder| leaving.contains(&holder))) {
+        for config in configs.filter(|config| state.may_lose_stripes(config, |holder| leaving.contains(&holder))) {
+            if state.is_fit(*device) {
+                return Err(needed_shards(*device));
+            }
             lost.insert(config.pg);
             last.push(*device);
         }
@@ -134,7 +139,7 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     )
 }
 
-/// Refuses to switch erasure coding off, or to a narrower scheme, if the coded data would not fit then.
+/// Refuses a scheme, or the end of erasure coding, with which the data would not fit.
 pub(super) fn check_coding(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let Admin::Coding(CodingCommand::Set { storage_pool, choice: Some(choice), accepts_no_spare, .. }) = command else {
         return Ok(());
@@ -143,31 +148,29 @@ pub(super) fn check_coding(state: &State, observed: &Observed, command: &Admin) 
     let Ok(pool) = state.find_pool(storage_pool) else { return Ok(()) };
     let wanted = state.choose_scheme(pool, *choice, *accepts_no_spare);
     let Some(wanted) = wanted.ok().filter(|wanted| *wanted != pool.scheme()) else { return Ok(()) };
-    let survey = Survey::of(state, observed);
-    let (growth, fits, how) = match wanted {
-        None => {
-            let how = "without erasure coding".to_owned();
-            (room::growth_if_mirrored(&survey, pool), room::fits(state, pool, |_| true), how)
-        }
-        // While coding is being switched off, any scheme takes less than the copies will.
-        Some(_) if pool.scheme().is_none() => return Ok(()),
-        Some(scheme) => {
-            let fits = room::fits_mix(state, &survey, pool, |_| true);
-            (room::growth_with(&survey, pool, scheme), fits, format!("with {scheme}"))
-        }
+    SchemeFit::of(state, observed, &Survey::of(state, observed), pool).check(state, wanted)
+}
+
+/// Refuses a third copy whose parity shard would take the spare server of erasure coding. Returns the command as it is logged.
+pub(super) fn keep_spare(state: &State, mut command: Admin) -> Result<Admin, CommandError> {
+    let Admin::ConfigureStoragePool { storage_pool, copies, accepts_no_spare, .. } = &mut command else {
+        return Ok(command);
     };
-    let data = lasting_bytes(state, observed, &survey, pool).saturating_add(growth);
-    if growth == 0 || data <= fits {
-        return Ok(());
-    }
-    let (name, missing) = (&pool.name, size((data - fits).saturating_mul(pool.copies.into())));
-    let [data, fits] = [data, fits].map(|bytes| size(bytes.saturating_mul(pool.copies.into())));
+    let is_accepted = std::mem::take(accepts_no_spare);
+    let Some(pool) = state.find_pool(storage_pool).ok().filter(|pool| *copies > pool.copies && !is_accepted) else {
+        return Ok(command);
+    };
+    // With fewer servers, the command itself is refused.
+    let wanted = StoragePool { copies: *copies, ..pool.clone() }.scheme();
+    let Some(scheme) = wanted.filter(|scheme| scheme.width() == state.fault_units_of(pool)) else { return Ok(command) };
     refuse(
-        ErrorCode::WrongState,
+        ErrorCode::TooFewFaultUnits,
         format!(
-            "The data of storage pool '{name}' would take {data} of its devices {how}, but only {fits} can be used"
+            "With {copies} copies, storage pool '{}' would have the scheme {scheme}, which leaves no spare server. The shards of a lost \
+             server could not be rebuilt until it is replaced",
+            pool.name
         ),
-        format!("add devices with more than {missing} first, or remove volumes"),
+        "add devices on one more server first, or add --accept-no-spare",
     )
 }
 

@@ -23,6 +23,7 @@ fn lacks_records_for_shards(report: &DeviceReport) -> bool {
         freed_units: report.freed_bytes / UNIT_BYTES,
         records: 100,
         free_records: 100_u64.saturating_sub(report.places_percent),
+        ..Fill::default()
     };
     allowance(Use::NewShards, &fill, 1) == Err(Shortage::Records)
 }

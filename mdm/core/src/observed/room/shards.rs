@@ -66,14 +66,61 @@ pub(crate) fn growth_if_mirrored(survey: &Survey<'_>, pool: &StoragePool) -> u64
     coded_bytes(survey, pool).saturating_sub(as_data(survey, pool))
 }
 
-/// The same if it got another scheme. 0 if that takes no more space.
-pub(crate) fn growth_with(survey: &Survey<'_>, pool: &StoragePool, scheme: Scheme) -> u64 {
-    let taken = as_data(survey, pool);
-    let growth = |from: Scheme| {
-        let images = taken / from.width() as u64 * from.data() as u64;
-        (images / scheme.data() as u64).saturating_mul(scheme.width() as u64).saturating_sub(taken)
-    };
-    survey.schemes_in(pool.id).filter(|from| *from != scheme).map(growth).max().unwrap_or_default()
+/// A pool's data, counted as in [`super::data_bytes`].
+#[derive(Clone, Copy)]
+pub(crate) struct Mix {
+    pub(crate) copies: u64,
+    pub(crate) shards: u64,
+    /// The positions of its widest row.
+    width: u8,
+}
+
+impl Mix {
+    pub(crate) fn of(survey: &Survey<'_>, pool: &StoragePool) -> Self {
+        Self {
+            copies: copy_bytes(survey, pool),
+            shards: as_data(survey, pool),
+            width: survey.widest_row(pool.id) as u8,
+        }
+    }
+
+    pub(crate) fn bytes(self) -> u64 {
+        self.copies.saturating_add(self.shards)
+    }
+
+    /// What it becomes when its stripes get this scheme, and so many more bytes are encoded.
+    pub(crate) fn with_scheme(self, survey: &Survey<'_>, pool: &StoragePool, scheme: Scheme, encoded: u64) -> Self {
+        let of_stripes = |from: Scheme| self.shards / from.width() as u64 * from.data() as u64;
+        let encoded = encoded.min(self.copies);
+        let images = survey.schemes_in(pool.id).map(of_stripes).max().unwrap_or_default()
+            + encoded / u64::from(pool.copies.max(1));
+        let shards = (images / scheme.data() as u64).saturating_mul(scheme.width() as u64);
+        Self { copies: self.copies - encoded, shards, width: scheme.width() as u8 }
+    }
+
+    /// How large it may grow for copying to place it on these devices. 0 if they are in too few fault units.
+    pub(crate) fn limit(self, devices: &[Slot], pool: &StoragePool) -> u64 {
+        let (of_copies, width) = (holds(devices, pool, Use::Copy), self.width);
+        if width == 0 {
+            return of_copies;
+        }
+        // A row needs more fault units than copies do, so large units are of less use to it.
+        let of_position = holds(devices, &StoragePool { copies: width, ..pool.clone() }, Use::Copy);
+        let of_shards = u128::from(of_position) * u128::from(width) / u128::from(pool.copies.max(1));
+        let (copies, shards) = (u128::from(self.copies), u128::from(self.shards));
+        // Each device is divided between the two, as they need it. This is what both take, in the measure of copies.
+        let Some(taken) = (shards * u128::from(of_copies)).checked_div(of_shards) else { return 0 };
+        let bytes = (u128::from(of_copies) * (copies + shards)).checked_div(copies + taken);
+        bytes.map_or(of_copies, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
+    }
+}
+
+/// How much new data all groups can take until its shards have filled so many bytes of a device. `None` if it gets no shards.
+pub(super) fn data_until_filled(survey: &Survey<'_>, pool: &StoragePool, row: &Row<'_>, bytes: u64) -> Option<u64> {
+    let scheme = pool.scheme()?;
+    let all = u128::from(bytes) * u128::from(survey.positions_in(pool.id)) * scheme.data() as u128;
+    let data = all.checked_div(u128::from(row.positions.held) * scheme.width() as u128)?;
+    Some(u64::try_from(data).unwrap_or(u64::MAX))
 }
 
 /// What `data`, which is counted as in [`super::data_bytes`], becomes if the pool gets the copies of `wanted`. The parity follows the
@@ -113,16 +160,8 @@ pub(crate) fn coding_figures(survey: &Survey<'_>, pool: &StoragePool) -> Option<
 /// How large [`super::data_bytes`] may be for copying to place it on these devices, with the present mix of copies and shards. 0 if
 /// they are in too few fault units.
 pub(crate) fn holds_mix(survey: &Survey<'_>, devices: &[Slot], pool: &StoragePool) -> u64 {
-    let (of_copies, width) = (holds(devices, pool, Use::Copy), survey.widest_row(pool.id) as u8);
-    if width == 0 {
-        return of_copies;
+    if survey.widest_row(pool.id) == 0 {
+        return holds(devices, pool, Use::Copy);
     }
-    // A row needs more fault units than copies do, so large units are of less use to it.
-    let of_position = holds(devices, &StoragePool { copies: width, ..pool.clone() }, Use::Copy);
-    let of_shards = u128::from(of_position) * u128::from(width) / u128::from(pool.copies.max(1));
-    let (copies, shards) = (u128::from(copy_bytes(survey, pool)), u128::from(as_data(survey, pool)));
-    // Each device is divided between the two, as they need it. This is what both take, in the measure of copies.
-    let Some(taken) = (shards * u128::from(of_copies)).checked_div(of_shards) else { return 0 };
-    let bytes = (u128::from(of_copies) * (copies + shards)).checked_div(copies + taken);
-    bytes.map_or(of_copies, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
+    Mix::of(survey, pool).limit(devices, pool)
 }

@@ -67,17 +67,18 @@ impl State {
         }
         if units < needs(&scheme) {
             let has = format!("Storage pool '{name}' has devices in only {units} fault sets or SDSs");
+            let or_narrower = if scheme.data() > 2 { ", or use a narrower scheme" } else { "" };
             let (message, remedy) = if units < scheme.width() {
                 (
                     format!("{has}, but {scheme} needs {}", scheme.width()),
-                    "add devices on more servers, or use a narrower scheme",
+                    format!("add devices on more servers{or_narrower}"),
                 )
             } else {
                 (
                     format!(
                         "{has}. With {scheme}, the shards of a lost server could not be rebuilt until it is replaced"
                     ),
-                    "add devices on one more server, use a narrower scheme, or add --accept-no-spare",
+                    format!("add devices on one more server{or_narrower}, or add --accept-no-spare"),
                 )
             };
             let remedy = match choice {
@@ -86,7 +87,7 @@ impl State {
                         "{remedy}. A scheme that ends in +1 needs fewer servers, and gives the pool only two copies"
                     )
                 }
-                _ => remedy.to_owned(),
+                _ => remedy,
             };
             return refuse(ErrorCode::TooFewFaultUnits, message, remedy);
         }

@@ -72,13 +72,15 @@ impl State {
         let data_shards = record.scheme().map(|scheme| scheme.data()).filter(|_| copies > before);
         if let Some(data) = data_shards.filter(|data| units.len() < data + usize::from(copies) - 1) {
             let (units, parity) = (units.len(), copies - 1);
+            let change =
+                if units >= 2 + usize::from(parity) { "use a narrower scheme" } else { "switch erasure coding off" };
             return refuse(
                 ErrorCode::TooFewFaultUnits,
                 format!(
                     "With {copies} copies, storage pool '{name}' would have the scheme {data}+{parity}, but it has devices in only \
                      {units} fault sets or SDSs"
                 ),
-                "add devices on more servers first, or use a narrower scheme",
+                format!("add devices on more servers first, or {change}"),
             );
         }
         let is_growing = has_groups && (copies > before || growing.is_some() && copies == before);

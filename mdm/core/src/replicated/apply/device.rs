@@ -10,6 +10,7 @@ use mdm_api::map::MapKey;
 use mdm_api::model::{Device, DeviceState};
 
 use super::name::{check_name, check_text, clip, in_use};
+use super::rows::needed_shards;
 use super::{Context, done, object, refuse};
 use crate::replicated::command::Effect;
 use crate::replicated::limits::{DEVICE_BYTES_MIN, DEVICES_PER_SDS_MAX};
@@ -361,11 +362,7 @@ impl State {
     fn check_force_for_shards(&self, id: DeviceId, leaving: &BTreeSet<DeviceId>) -> Result<(), CommandError> {
         let is_lost = |record: &PgRecord| self.loses_stripes(&record.config, |device| leaving.contains(&device));
         if self.is_fit(id) && self.pgs.with_shards_on(id).any(is_lost) {
-            return refuse(
-                ErrorCode::WrongState,
-                format!("Device {id} works, and some data cannot be read without its shards"),
-                "wait for the rebuild, or remove it without --force. To lose that data for good, stop its SDS first and repeat the command",
-            );
+            return Err(needed_shards(id));
         }
         Ok(())
     }

@@ -212,7 +212,17 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media } => {
             state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, *media)
         }
-        A::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard, compress, pack_after_s } => {
+        A::ConfigureStoragePool {
+            storage_pool,
+            copies,
+            min_isr,
+            rebuild,
+            media,
+            discard,
+            compress,
+            pack_after_s,
+            ..
+        } => {
             capacity::check_pack_after(*pack_after_s)?;
             state.set_copies(storage_pool, *copies, *min_isr)?;
             state.set_rebuild(storage_pool, *rebuild, context.at_s)?;

@@ -56,6 +56,15 @@ pub(super) fn change_rows(config: &mut PgConfig, change: PgChangeKind) -> Option
     Some(())
 }
 
+/// The refusal to remove a working device by force.
+pub(crate) fn needed_shards(device: DeviceId) -> CommandError {
+    CommandError::new(
+        ErrorCode::WrongState,
+        format!("Device {device} works, and some data cannot be read without its shards"),
+        "wait for the rebuild, or remove it without --force. To lose that data for good, stop its SDS first and repeat the command",
+    )
+}
+
 /// A copy that the group gives up may name stripes that its other copies do not know.
 pub(crate) fn hold_shards(config: &mut PgConfig) {
     config.extra.holds_shards |= !config.extra.rows.is_empty();
@@ -213,12 +222,14 @@ impl State {
         if units >= width {
             return Ok(());
         }
+        let has_narrower = Scheme::new(2, pool.copies - 1).is_some_and(|narrowest| narrowest.width() <= units);
+        let change = if has_narrower { "change to a narrower scheme" } else { "switch erasure coding off" };
         refuse(
             ErrorCode::TooFewFaultUnits,
             format!(
                 "{what}, storage pool '{name}' has devices in only {units} fault sets or SDSs, but its erasure coding needs {width}"
             ),
-            "add a device on another server first, or change to a narrower scheme and wait until the data has moved",
+            format!("add a device on another server first, or {change} and wait until the data has moved"),
         )
     }
 }

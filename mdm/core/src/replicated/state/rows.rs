@@ -76,6 +76,14 @@ impl State {
         rows_on(config, &is_leaving).any(|row| row.spare_shards(|holder| !is_leaving(holder) && is_intact(holder)) < 0)
     }
 
+    /// The same without that hope, unless the leaving holders have failed: nobody knows whether a server is switched off or dead.
+    pub(crate) fn may_lose_stripes(&self, config: &PgConfig, is_leaving: impl Fn(DeviceId) -> bool) -> bool {
+        let has_failed = |holder| self.devices.get(&holder).is_none_or(|own| own.state == DeviceState::Failed);
+        let mut rows = rows_on(config, |holder| is_leaving(holder) && !has_failed(holder));
+        let needs_them = rows.any(|row| row.spare_shards(|holder| !is_leaving(holder) && self.is_fit(holder)) < 0);
+        needs_them && !mutants::is_on(Mutant::ExpectHoldersBack) || self.loses_stripes(config, &is_leaving)
+    }
+
     /// True if stripes may be unreadable until this device, which does not work, returns.
     pub(crate) fn are_shards_awaited(&self, device: DeviceId) -> bool {
         let mut rows = self.pgs.with_shards_on(device).flat_map(|record| &record.config.extra.rows);

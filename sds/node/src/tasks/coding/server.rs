@@ -6,7 +6,6 @@ use mdm_api::map::ClusterMap;
 use mdm_api::model::DeviceState;
 use mdm_api::space::Use;
 use sds_api::block::LayerKey;
-use sds_api::shards::SpaceLimit;
 use sds_api::stripe::Stripe;
 use sds_replica::Replica;
 use sds_store::superblock::FORMAT_VERSION;
@@ -72,14 +71,12 @@ impl Server for ServerView<'_> {
         store.is_some_and(|store| store.counters().format >= FORMAT_VERSION)
     }
 
-    fn has_room(&self, limit: SpaceLimit) -> bool {
-        let Some(open) = self.state.devices.open(self.device) else { return false };
-        let of = match limit {
-            SpaceLimit::Copies => Use::Copy,
-            SpaceLimit::NewStripes => Use::NewShards,
-            SpaceLimit::OwnCopy => Use::OwnShards,
-        };
-        open.store().allows(of)
+    fn has_room(&self, of: Use) -> bool {
+        self.state.devices.open(self.device).is_some_and(|open| open.store().allows(of))
+    }
+
+    fn discarded_blocks(&self, pg: PgId) -> u64 {
+        self.state.devices.store(self.device).map_or(0, |store| store.discarded_coded_blocks(pg))
     }
 
     fn read_bytes_max(&self) -> usize {

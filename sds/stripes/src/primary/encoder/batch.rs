@@ -8,8 +8,9 @@
 //! It holds no lock, so clients never wait for it. A layer that changes meanwhile is left for the next search.
 
 use mdm_api::capacity::Compress;
-use mdm_api::coding::Row;
+use mdm_api::coding::{Row, Scheme};
 use mdm_api::epoch::Version;
+use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::answer::Answer;
 use sds_api::block::{CHUNK_BLOCKS, LayerKey};
@@ -20,6 +21,7 @@ use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, Stripe};
 use sds_replica::Recoding;
 
+use super::Kind;
 use crate::calls::{Calls, is_done};
 use crate::cx::{Action, GroupCx};
 use crate::image::EncodeTask;
@@ -28,11 +30,12 @@ use crate::primary::ages::Ages;
 use crate::reader::{self, Client, Reader};
 use crate::requests::Reply;
 
-pub(super) enum Goal {
-    Encode(Row),
-    Mirror,
-    /// The same for what is left of a lost stripe. That does not wait for room.
-    Salvage,
+pub(super) struct Goal {
+    pub(super) kind: Kind,
+    /// The row that it encodes for. `None` if it mirrors.
+    pub(super) row: Option<Row>,
+    /// It may pass the limit for writes, because it frees more than it takes (P12).
+    pub(super) uses_reserve: bool,
 }
 
 pub(super) enum End {
@@ -57,6 +60,8 @@ struct Layer {
     version: Option<Version>,
     /// The blocks that were in a stripe.
     cold: BlockMap,
+    /// The scheme of that stripe.
+    scheme: Option<Scheme>,
     load: Load,
 }
 
@@ -77,6 +82,7 @@ pub(super) struct Batch {
     calls: Calls<()>,
     /// What it has read, for the budget.
     blocks: usize,
+    damaged: Vec<LayerKey>,
 }
 
 impl Batch {
@@ -87,15 +93,16 @@ impl Batch {
         goal: Goal,
         keys: Vec<LayerKey>,
     ) -> Self {
-        let mut batch =
-            Self { id, slot, goal, layers: Vec::new(), stage: Stage::Loading, calls: Calls::default(), blocks: 0 };
-        let (question, stage) = match batch.goal {
-            Goal::Encode(_) => (ShardBody::AskDigests(keys.clone()), Stage::Comparing(keys)),
-            Goal::Mirror => (ShardBody::AskRoom, Stage::AskingRoom(keys)),
-            Goal::Salvage => {
-                keys.into_iter().for_each(|key| batch.capture(cx, key, None));
-                return batch;
+        let (layers, calls, damaged) = Default::default();
+        let (kind, uses_reserve) = (goal.kind, goal.uses_reserve);
+        let mut batch = Self { id, slot, goal, layers, stage: Stage::Loading, calls, blocks: 0, damaged };
+        let (question, stage) = match kind {
+            Kind::Encode | Kind::Shrink => (ShardBody::AskDigests(keys.clone()), Stage::Comparing(keys)),
+            Kind::Salvage if mutants::is_on(Mutant::SalvageWithoutRoom) => {
+                return Self { stage: Stage::AskingRoom(keys), ..batch };
             }
+            _ if uses_reserve => (ShardBody::ask_room_for_remnant(group.config.epoch), Stage::AskingRoom(keys)),
+            Kind::Mirror | Kind::Salvage | Kind::Remnant => (ShardBody::AskRoom, Stage::AskingRoom(keys)),
         };
         for member in &group.config.isr {
             batch.calls.ask(cx, (), *member, question.clone());
@@ -107,13 +114,19 @@ impl Batch {
         self.id
     }
 
-    pub(super) fn return_slot(self, cx: &mut GroupCx<'_, '_>) {
+    pub(super) fn kind(&self) -> Kind {
+        self.goal.kind
+    }
+
+    /// Gives its slot back. Returns the layers that it could not encode, because they have lost blocks.
+    pub(super) fn close(self, cx: &mut GroupCx<'_, '_>) -> Vec<LayerKey> {
         cx.return_slot(self.slot, self.blocks);
+        self.damaged
     }
 
     fn capture(&mut self, cx: &mut GroupCx<'_, '_>, key: LayerKey, version: Option<Version>) {
         let load = Load::Asked(cx.ask_store(Request::Salvage { layer: key }));
-        self.layers.push(Layer { key, version, cold: BlockMap::EMPTY, load });
+        self.layers.push(Layer { key, version, cold: BlockMap::EMPTY, scheme: None, load });
     }
 
     /// `None` while it goes on.
@@ -167,17 +180,11 @@ impl Batch {
                     cx.act(Action::CodecFault);
                     return Some(End::Refused);
                 };
-                let Goal::Encode(row) = &self.goal else { return Some(End::Skipped) };
+                let Some(row) = &self.goal.row else { return Some(End::Skipped) };
                 let pages: BlockMap = stripes.iter().flat_map(|stripe| stripe.pages().iter()).collect();
-                // The old shards of a layer are deleted later, so its new ones must leave room for clients (I56).
-                let is_renewal = self.layers.iter().all(|layer| !layer.cold.is_empty()) && !cx.server().is_full();
                 for ((position, at), content) in row.iter().zip(shards) {
                     let holder = at.holder.expect("each position of an open row has a holder");
-                    let limit = match (is_renewal, group.config.isr.contains(&holder)) {
-                        (true, _) => SpaceLimit::Copies,
-                        (false, true) => SpaceLimit::OwnCopy,
-                        (false, false) => SpaceLimit::NewStripes,
-                    };
+                    let limit = self.limit(cx, group, row, holder);
                     let request = HolderRequest::Put { batch: self.id, pages, limit };
                     let mut message =
                         ShardMessage::new(0, ShardBody::Order { position, epoch: group.config.epoch, request });
@@ -190,7 +197,8 @@ impl Batch {
             Stage::Storing(stripes) => {
                 let are_durable =
                     self.calls.take_all(cx)?.iter().all(is_done) || mutants::is_on(Mutant::EncodeBeforeDurable);
-                let is_same_row = matches!(&self.goal, Goal::Encode(row) if group.config.target_row().is_some_and(|now| is_same(now, row)));
+                let is_same_row =
+                    self.goal.row.as_ref().zip(group.config.target_row()).is_some_and(|(row, now)| is_same(now, row));
                 if !are_durable || !is_same_row && !mutants::is_on(Mutant::EncodeInOldRow) {
                     return Some(End::Refused);
                 }
@@ -201,6 +209,26 @@ impl Batch {
                 }
                 Some(End::Handed(self.layers.len() as u64))
             }
+        }
+    }
+
+    /// How full a holder may be when it takes its shards (I56).
+    fn limit(&self, cx: &GroupCx<'_, '_>, group: &Group<'_>, row: &Row, holder: DeviceId) -> SpaceLimit {
+        let holds_old_shards = |layer: &Layer| {
+            let old = layer.scheme.and_then(|scheme| group.config.row(scheme));
+            old.is_some_and(|old| old.holders().any(|old| old == holder))
+        };
+        if self.goal.uses_reserve {
+            return if self.layers.iter().all(holds_old_shards) { SpaceLimit::OwnCopy } else { SpaceLimit::NewStripes };
+        }
+        // The old shards of a layer are deleted later, so its new ones must leave room for clients. Those of another scheme may be larger.
+        let is_renewal = self.layers.iter().all(|layer| layer.scheme.is_some());
+        if is_renewal && !(cx.server().is_full() && self.layers.iter().all(|layer| layer.scheme == Some(row.scheme))) {
+            SpaceLimit::Copies
+        } else if group.config.isr.contains(&holder) {
+            SpaceLimit::OwnCopy
+        } else {
+            SpaceLimit::NewStripes
         }
     }
 
@@ -216,8 +244,8 @@ impl Batch {
             if let Some(block) = lost.iter().next() {
                 cx.act(Action::BadBlock { pg: cx.pg, layer: layer.key, block });
             }
-            let Goal::Encode(row) = &self.goal else {
-                mirrored += u64::from(mirror(cx, layer.key, layer.cold.difference(lost), content));
+            let Some(row) = &self.goal.row else {
+                mirrored += u64::from(mirror(cx, layer.key, layer.cold.difference(lost), content, &self.goal));
                 return false;
             };
             let pages = content.block_count().div_ceil(row.scheme.data());
@@ -225,13 +253,13 @@ impl Batch {
             if is_fit {
                 room -= pages;
                 contents.push(LayerContent { is_packed: content.is_packed || compresses, ..content });
-            } else if !lost.is_empty() {
+            } else if !lost.is_empty() && !layer.cold.is_within(&lost) {
                 // The rest of a damaged stripe must not keep its row for ever.
-                mirror(cx, layer.key, layer.cold.difference(lost), content);
+                self.damaged.push(layer.key);
             }
             is_fit
         });
-        let (Goal::Encode(row), false) = (&self.goal, contents.is_empty()) else {
+        let (Some(row), false) = (&self.goal.row, contents.is_empty()) else {
             return Some(if mirrored > 0 { End::Handed(mirrored) } else { End::Skipped });
         };
         let task = EncodeTask { id: cx.open(None), batch: self.id, scheme: row.scheme, layers: contents };
@@ -249,10 +277,11 @@ fn is_same(one: &Row, other: &Row) -> bool {
 }
 
 /// False if there is no such block.
-fn mirror(cx: &mut GroupCx<'_, '_>, layer: LayerKey, blocks: BlockMap, content: LayerContent) -> bool {
+fn mirror(cx: &mut GroupCx<'_, '_>, layer: LayerKey, blocks: BlockMap, content: LayerContent, goal: &Goal) -> bool {
     if !blocks.is_empty() {
         let version = content.version;
-        cx.act(Action::Recode { pg: cx.pg, layer, version, change: Recoding::Mirror(blocks, Box::new(content)) });
+        let change = Recoding::Mirror { blocks, content: Box::new(content), is_remnant: goal.uses_reserve };
+        cx.act(Action::Recode { pg: cx.pg, layer, version, change });
         cx.shared.counters.mirrored_layers += 1;
     }
     !blocks.is_empty()
@@ -266,7 +295,7 @@ impl Layer {
             Some(Ok(Answer::Captured(content))) => Load::Loaded(content),
             Some(Ok(Answer::Coded(content))) => {
                 let ask = cx.open(None);
-                self.cold = content.stripe.cold;
+                (self.cold, self.scheme) = (content.stripe.cold, Some(content.stripe.scheme()));
                 reader.add(cx.pg, Client::Encoder(ask), reader::Goal::Layer(self.key, content));
                 Load::Asked(ask)
             }

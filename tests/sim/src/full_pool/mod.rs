@@ -2,6 +2,8 @@
 //!
 //! Three volumes take part: a database with snapshots, files of which most are deleted, and one that only grows.
 
+pub mod coded;
+
 use std::ops::Range;
 
 use mdm_api::capacity::Compress;

@@ -1,0 +1,100 @@
+//! Whether the data of a pool would fit its servers with a scheme of erasure coding. The command and the estimate share this.
+
+use std::collections::BTreeMap;
+
+use mdm_api::coding::Scheme;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::model::StoragePool;
+use mdm_api::mutants::{self, Mutant};
+use mdm_api::text::size;
+
+use crate::observed::room::{self, Mix, counted_once, open_report};
+use crate::observed::survey::Survey;
+use crate::observed::trash::lasting_bytes;
+use crate::observed::volume_use::volume_use;
+use crate::replicated::placement::{Slot, slots_in};
+use crate::{Observed, State};
+
+/// Shards that can use less than so many percent of the space for copies are held back by small servers.
+const EVEN_PERCENT: u64 = 90;
+
+/// A pool's data and devices.
+pub(crate) struct SchemeFit<'a> {
+    survey: &'a Survey<'a>,
+    pool: &'a StoragePool,
+    devices: Vec<Slot>,
+    present: Mix,
+    /// The part of it that gives way when space is short.
+    trash_bytes: u64,
+    /// The part of its copies that may be encoded.
+    codable_bytes: u64,
+}
+
+impl<'a> SchemeFit<'a> {
+    pub(crate) fn of(state: &State, observed: &Observed, survey: &'a Survey<'a>, pool: &'a StoragePool) -> Self {
+        let present = Mix::of(survey, pool);
+        let uses = volume_use(state, observed);
+        let used = uses.iter().filter_map(|used| Some((state.volumes().get(&used.volume)?, used.tree_bytes)));
+        let excluded = used.filter(|(volume, _)| volume.pool == pool.id && volume.extra.stays_mirrored);
+        let excluded: u64 = BTreeMap::from_iter(excluded.map(|(volume, bytes)| (volume.vtree, bytes))).values().sum();
+        let thick = counted_once(survey, pool, |row| {
+            open_report(row).map(|report| report.capacity.thick_bytes + report.capacity.reserved_bytes)
+        });
+        Self {
+            survey,
+            pool,
+            devices: slots_in(state, pool.id).map(|(_, slot)| slot).collect(),
+            present,
+            trash_bytes: present.bytes().saturating_sub(lasting_bytes(state, observed, survey, pool)),
+            codable_bytes: present.copies.saturating_sub(excluded.saturating_add(thick)),
+        }
+    }
+
+    /// Refuses a scheme that would fill the pool beyond the limit for rebuilds, unless it would be no fuller than it is. Nobody knows how
+    /// much data will grow cold, so both none and all must fit. `None` stands for copies.
+    pub(crate) fn check(&self, state: &State, scheme: Option<Scheme>) -> Result<(), CommandError> {
+        let for_copies = room::fits(state, self.pool, |_| true);
+        let Some(scheme) = scheme else {
+            let growth = room::growth_if_mirrored(self.survey, self.pool);
+            let data = self.lasting(self.present).saturating_add(growth);
+            return if growth == 0 || data <= for_copies { Ok(()) } else { Err(self.refusal(None, data, for_copies)) };
+        };
+        let present_limit = self.present.limit(&self.devices, self.pool);
+        for encoded in [0, self.codable_bytes] {
+            let mix = self.present.with_scheme(self.survey, self.pool, scheme, encoded);
+            let (data, limit) = (self.lasting(mix), mix.limit(&self.devices, self.pool));
+            let [after, before] = [(mix.bytes(), present_limit), (self.present.bytes(), limit)]
+                .map(|(bytes, other_limit)| u128::from(bytes) * u128::from(other_limit));
+            let is_fuller = after > before || present_limit == 0 && mix.bytes() > self.present.bytes();
+            if mix.shards > 0 && data > limit && is_fuller && !mutants::is_on(Mutant::AcceptAnyScheme) {
+                let mut error = self.refusal(Some(scheme), data, limit);
+                if limit < for_copies / 100 * EVEN_PERCENT {
+                    error.message +=
+                        &format!(". Each stripe needs {} servers, so the small ones would fill up", scheme.width());
+                    error.remedy = "add devices to the smallest servers first, or remove volumes".to_owned();
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn lasting(&self, mix: Mix) -> u64 {
+        let trash = u128::from(self.trash_bytes) * u128::from(mix.bytes()) / u128::from(self.present.bytes().max(1));
+        mix.bytes().saturating_sub(u64::try_from(trash).unwrap_or(u64::MAX))
+    }
+
+    fn refusal(&self, scheme: Option<Scheme>, data: u64, limit: u64) -> CommandError {
+        let [missing, data, limit] =
+            [data - limit, data, limit].map(|bytes| size(bytes.saturating_mul(self.pool.copies.into())));
+        let (name, how) =
+            (&self.pool.name, scheme.map_or("without erasure coding".to_owned(), |scheme| format!("with {scheme}")));
+        CommandError::new(
+            ErrorCode::WrongState,
+            format!(
+                "The data of storage pool '{name}' would take {data} of its devices {how}, but only {limit} can be used"
+            ),
+            format!("add devices with more than {missing} first, or remove volumes"),
+        )
+    }
+}
