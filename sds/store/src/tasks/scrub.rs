@@ -24,6 +24,7 @@ use mdm_api::epoch::Nanos;
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
+use sds_api::lost::MARK;
 
 use crate::action::{Action, Damage};
 use crate::census::Census;
@@ -550,6 +551,10 @@ impl Scrub {
             return again(self, state, out);
         }
         for block in bad {
+            let at = usize::from(block - unit.reading.first()) * BLOCK_BYTES;
+            if result.as_ref().is_ok_and(|bytes| bytes.get(at..at + BLOCK_BYTES) == Some(&MARK)) {
+                state.findings.account_for(unit.key, block);
+            }
             state.counters.bad_blocks += 1;
             state.note_bad_block(unit.key, block);
             state.await_repair();

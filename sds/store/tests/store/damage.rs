@@ -6,8 +6,10 @@ use bytes::Bytes;
 use mdm_api::damage::DiskDamage;
 use mdm_api::epoch::Seq;
 use random::Random;
+use sds_api::answer::Answer;
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
+use sds_api::lost::MARK;
 use sds_api::store::Request;
 use sds_store::action::Action;
 use sds_store::limits::URGENT_SCRUB_RATE_SLOW;
@@ -112,4 +114,27 @@ fn the_first_lost_blocks_are_saved_at_once() {
     run(&mut machine, 20);
     machine.reopen_after_crash(&mut Random(1)).unwrap();
     assert_eq!(Vec::from_iter(machine.store.remembered_losses()), [(pg(0), layer(1, 7, 0), blocks)]);
+}
+
+#[test]
+fn a_block_that_was_lost_before_it_came_does_not_count_against_the_disk_after_a_restart() {
+    for is_scrubbed in [true, false] {
+        let (mut machine, layer) = (filled(0), layer(1, 3, 0));
+        let Ok(Answer::Captured(mut content)) = machine.call(Request::Capture { layer }) else { panic!("no layer") };
+        content.data = vec![[&MARK[..], &content.data.concat()[MARK.len()..]].concat().into()];
+        machine.call(Request::Install { pg: pg(0), layer, content }).unwrap();
+        machine.reopen_after_crash(&mut Random(1)).unwrap();
+        machine.store.set_packing(None);
+        if is_scrubbed {
+            // The repair of another block starts a scrub.
+            rot(&mut machine, 5);
+            repair(&mut machine, 5);
+            run(&mut machine, 10_000);
+        } else {
+            machine.call(Request::Capture { layer }).unwrap_err();
+            repair(&mut machine, 3);
+        }
+        assert!(machine.call(Request::Capture { layer }).is_ok(), "scrubbed: {is_scrubbed}");
+        assert_eq!(damage(&machine), is_scrubbed.then_some((1, true)));
+    }
 }

@@ -492,6 +492,10 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
     let is_own = job.token.is_none() && !matches!(job.purpose, Purpose::Entry { .. });
     state.counters.reads += u64::from(!is_own);
     let is_packed = job.parts.iter().any(|part| matches!(part.first, Source::Packed { .. }));
+    for part in job.parts.iter().filter(|part| !part.is_right) {
+        let layer = state.owner(part.first).unwrap_or_default();
+        part.marks().for_each(|block| _ = state.findings.account_for(layer, block));
+    }
     let mut pieces = Vec::with_capacity(job.parts.len());
     let owner = |source| state.owner(source).unwrap_or_default();
     job.parts.into_iter().for_each(|part| verified(owner, part, &mut pieces));

@@ -8,6 +8,7 @@ use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
+use sds_api::lost::MARK;
 use sds_api::stripe::Stripe;
 use smallvec::SmallVec;
 
@@ -72,6 +73,12 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// The blocks that were lost before they came to this disk, which has returned their marks unchanged.
+    pub(crate) fn marks(&self) -> impl Iterator<Item = u16> {
+        let bytes = if let (Found::Disk(Ok(bytes)), false) = (&self.found, self.is_right) { &bytes[..] } else { &[] };
+        self.blocks.iter().zip(bytes.as_chunks().0).filter(|(_, found)| **found == MARK).map(|(block, _)| block)
+    }
+
     pub(crate) fn waiting(blocks: BlockRange, first: Source, checksums: Vec<u32>) -> Self {
         let checksums = Some(checksums);
         Self { blocks, first, checksums, lost: BlockMap::EMPTY, found: Found::Waiting, is_right: false, changes: 0 }
