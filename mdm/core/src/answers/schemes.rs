@@ -12,11 +12,19 @@ use crate::observed::room::{self, Mix, counted_once, open_report};
 use crate::observed::survey::Survey;
 use crate::observed::trash::lasting_bytes;
 use crate::observed::volume_use::volume_use;
-use crate::replicated::placement::{Slot, slots_in};
+use crate::replicated::placement::{Slot, Units, slots_in};
 use crate::{Observed, State};
 
 /// Shards that can use less than so many percent of the space for copies are held back by small servers.
 const EVEN_PERCENT: u64 = 90;
+
+/// True if the stripes of this scheme would fill the pool's small servers long before copies do.
+pub(crate) fn has_small_servers(state: &State, pool: &StoragePool, scheme: Scheme) -> bool {
+    let units = Units::of(slots_in(state, pool.id).map(|(_, slot)| slot));
+    let [for_shards, for_copies] =
+        [scheme.width() as u8, pool.copies].map(|width| units.usable_bytes(width).saturating_mul(width.into()));
+    (1..for_copies / 100 * EVEN_PERCENT).contains(&for_shards)
+}
 
 /// A pool's data and devices.
 pub(crate) struct SchemeFit<'a> {
@@ -53,22 +61,26 @@ impl<'a> SchemeFit<'a> {
     /// Refuses a scheme that would fill the pool beyond the limit for rebuilds, unless it would be no fuller than it is. Nobody knows how
     /// much data will grow cold, so both none and all must fit. `None` stands for copies.
     pub(crate) fn check(&self, state: &State, scheme: Option<Scheme>) -> Result<(), CommandError> {
-        let for_copies = room::fits(state, self.pool, |_| true);
         let Some(scheme) = scheme else {
+            let for_copies = room::fits(state, self.pool, |_| true);
             let growth = room::growth_if_mirrored(self.survey, self.pool);
             let data = self.lasting(self.present).saturating_add(growth);
             return if growth == 0 || data <= for_copies { Ok(()) } else { Err(self.refusal(None, data, for_copies)) };
         };
-        let present_limit = self.present.limit(&self.devices, self.pool);
-        for encoded in [0, self.codable_bytes] {
-            let mix = self.present.with_scheme(self.survey, self.pool, scheme, encoded);
-            let (data, limit) = (self.lasting(mix), mix.limit(&self.devices, self.pool));
-            let [after, before] = [(mix.bytes(), present_limit), (self.present.bytes(), limit)]
-                .map(|(bytes, other_limit)| u128::from(bytes) * u128::from(other_limit));
-            let is_fuller = after > before || present_limit == 0 && mix.bytes() > self.present.bytes();
-            if mix.shards > 0 && data > limit && is_fuller && !mutants::is_on(Mutant::AcceptAnyScheme) {
+        let (present, is_uneven) = (self.present, has_small_servers(state, self.pool, scheme));
+        let [none, all] =
+            [0, self.codable_bytes].map(|bytes| present.with_scheme(self.survey, self.pool, scheme, bytes));
+        // Small servers may get the shards of other groups before their own copies go. If they gain nothing in the end, they would then
+        // wait for each other.
+        let mut midway = none;
+        midway.shards = none.shards.midpoint(all.shards);
+        let midway = (is_uneven && self.is_fuller(all, EVEN_PERCENT)).then_some(midway);
+        for mix in [none, all].into_iter().chain(midway).filter(|mix| mix.shards > 0 && self.is_fuller(*mix, 100)) {
+            let data = self.lasting(mix);
+            let limit = self.allowing_for_imbalance(mix.limit(&self.devices, self.pool), scheme);
+            if data > limit && !mutants::is_on(Mutant::AcceptAnyScheme) {
                 let mut error = self.refusal(Some(scheme), data, limit);
-                if limit < for_copies / 100 * EVEN_PERCENT {
+                if is_uneven {
                     error.message +=
                         &format!(". Each stripe needs {} servers, so the small ones would fill up", scheme.width());
                     error.remedy = "add devices to the smallest servers first, or remove volumes".to_owned();
@@ -77,6 +89,20 @@ impl<'a> SchemeFit<'a> {
             }
         }
         Ok(())
+    }
+
+    /// True if the pool's fill with this mix is more than so many percent of its present one.
+    fn is_fuller(&self, mix: Mix, percent: u64) -> bool {
+        let [limit, present_limit] = [mix, self.present].map(|mix| u128::from(mix.limit(&self.devices, self.pool)));
+        let [bytes, present] = [mix, self.present].map(|mix| u128::from(mix.bytes()));
+        bytes * present_limit > present * limit - present * limit / 100 * u128::from(100 - percent)
+            || present_limit == 0 && bytes > present
+    }
+
+    /// Each device may hold one position more than its share.
+    fn allowing_for_imbalance(&self, limit: u64, scheme: Scheme) -> u64 {
+        let positions = u64::from(self.pool.pg_count) * scheme.width() as u64;
+        limit / (positions + self.devices.len() as u64).max(1) * positions
     }
 
     fn lasting(&self, mix: Mix) -> u64 {

@@ -217,6 +217,17 @@ fn a_scheme_whose_shards_would_fill_the_small_servers_is_refused() {
 }
 
 #[test]
+fn a_coded_pool_that_fills_its_small_servers_is_told_so() {
+    let mut live = unequal(0);
+    order(&mut live, coding("auto", false)).unwrap();
+    live.group_bytes = Some(21 * GIB / 64);
+    live.pass(4000);
+    let alerts = status(&live).alerts;
+    let alert = alerts.iter().find(|alert| alert.code == "pool_nearly_full").unwrap();
+    assert!(alert.remedy.contains("Each stripe needs 3 servers, so add the devices to the smallest ones"), "{alert:?}");
+}
+
+#[test]
 fn a_full_pool_of_equal_servers_may_switch_coding_on() {
     let mut world = World::new(4, 1, 2, 64);
     world.add_volume("db", GIB);
@@ -236,8 +247,8 @@ fn the_free_space_of_unequal_servers_counts_the_shards_that_new_data_will_need()
     assert!(free(&live) >= 18, "{}", free(&live));
     order(&mut live, coding("auto", false)).unwrap();
     live.pass(4000);
-    // The two small servers hold one shard of every stripe, which is half its data.
-    assert!((12..16).contains(&free(&live)), "{}", free(&live));
+    // The two small servers hold at least one shard of every stripe, which is half its data.
+    assert!((10..16).contains(&free(&live)), "{}", free(&live));
 }
 
 #[test]

@@ -195,7 +195,8 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
     let all = all.into_iter().map(|problem| space::choose_what_to_free(facts, problem));
-    let mut all: Vec<Problem> = all.map(|problem| space::mention_growth(facts, problem)).collect();
+    let mut all: Vec<Problem> =
+        all.map(|problem| space::mention_small_servers(facts, space::mention_growth(facts, problem))).collect();
     // In a slow pool copies drop out again and again, so waiting for them heals nothing.
     // Nor does it while they wait for shards.
     let lacks_shards = facts.pools.iter().any(|own| !own.rows.unreadable.groups.is_empty());

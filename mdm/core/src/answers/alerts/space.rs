@@ -8,9 +8,10 @@ use mdm_api::remedy::Remedy;
 use mdm_api::text::size;
 
 use super::Problem;
-use super::remedies::FREE_SPACE;
+use super::remedies::{FREE_SPACE, pool_argument};
 use super::removals::{self, Outlook, Shortage};
 use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts, space_percent};
+use crate::answers::schemes::has_small_servers;
 use crate::observed::healing::Prospects;
 use crate::observed::room::growth_if_mirrored;
 use crate::replicated::state::FaultUnit;
@@ -187,6 +188,21 @@ pub(super) fn mention_growth(facts: &Facts<'_>, problem: Problem) -> Problem {
     } else {
         problem
     }
+}
+
+/// More space on the large servers would not help a pool whose shards fill the small ones.
+pub(super) fn mention_small_servers(facts: &Facts<'_>, problem: Problem) -> Problem {
+    let Some(Remedy::AddSpace { pool, .. }) = problem.remedies.first() else { return problem };
+    let Some(pool) = facts.state.storage_pools().get(pool) else { return problem };
+    let Some(scheme) = pool.scheme().filter(|scheme| has_small_servers(facts.state, pool, *scheme)) else {
+        return problem;
+    };
+    problem.note(&format!(
+        "Each stripe needs {} servers, so add the devices to the smallest ones. Copies may fit better: see `scli storage-pool \
+         estimate {} --erasure-coding {scheme}`",
+        scheme.width(),
+        pool_argument(facts.state, pool.id)
+    ))
 }
 
 /// The use of the pool's fullest chunk table. The last report of a disconnected server is outdated.

@@ -61,7 +61,7 @@ pub(crate) fn needed_shards(device: DeviceId) -> CommandError {
     CommandError::new(
         ErrorCode::WrongState,
         format!("Device {device} works, and some data cannot be read without its shards"),
-        "wait for the rebuild, or remove it without --force. To lose that data for good, stop its SDS first and repeat the command",
+        "start the servers that are away and wait for the rebuild, or remove it without --force. To lose that data for good, stop its SDS first and repeat the command",
     )
 }
 
