@@ -75,7 +75,6 @@ def a_dead_server_is_shown_first(console):
     console.open()
     console.wait("the data is less safe", lambda: console.text("h1").endswith("is at risk") and "sds2" in console.text(".problems"))
     console.check("at-risk")
-    an_alert_leads_to_the_manual(console)
     console.press("Mute")
     console.fill(**{"for": "1h"})
     console.open()
@@ -85,6 +84,7 @@ def a_dead_server_is_shown_first(console):
     console.fill()
     assert not any(alert["muted_until_s"] for alert in system.scli("alert list"))
     console.open()
+    an_alert_leads_to_the_manual(console)
     system.run("dev", "start", "sds2")
     console.wait("all copies are there again", lambda: console.text("h1").endswith("is safe"))
 

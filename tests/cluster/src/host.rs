@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::shell;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `ip`.
 pub(crate) fn ip(arguments: &[&str]) -> anyhow::Result<()> {
@@ -83,7 +83,7 @@ impl Host {
 
     fn set_up(&self, name: &str) -> anyhow::Result<()> {
         // The holder runs `unshare` for a moment before it is `sleep` in its own namespace.
-        shell::wait_until("the host has its mount namespace", PATIENCE, || {
+        shell::wait_until("the host has its mount namespace", TIMEOUT, || {
             let command = std::fs::read_to_string(format!("/proc/{}/comm", self.pid())).unwrap_or_default();
             Ok(command.trim() == "sleep" && self.own_mount_namespace().is_some())
         })?;
@@ -149,7 +149,7 @@ pub fn end_processes(processes: impl Fn() -> Vec<Pid>) {
             let _gone = kill_process(pid, signal);
         }
         let have_ended = || Ok(!processes().into_iter().any(is_alive));
-        if shell::wait_at_most("the processes of the hosts have ended", PATIENCE, have_ended).is_ok() {
+        if shell::wait_at_most("the processes of the hosts have ended", TIMEOUT, have_ended).is_ok() {
             break;
         }
     }

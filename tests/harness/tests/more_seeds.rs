@@ -101,7 +101,7 @@ fn a_coded_pool_has_a_way_out_and_tells_the_truth() {
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
-fn a_coded_pool_has_a_way_out_and_tells_the_truth_in_1000_seeds() {
+fn a_coded_pool_has_a_way_out_in_1000_seeds() {
     run_seeds(&["--coded-pool"], "random", 1000);
 }
 

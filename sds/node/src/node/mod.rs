@@ -33,7 +33,7 @@ use crate::state::State;
 use crate::tasks::coding::Coding;
 use crate::tasks::commands::Commands;
 use crate::tasks::comparisons::Comparisons;
-use crate::tasks::credit::CreditKeeper;
+use crate::tasks::credit::CreditTask;
 use crate::tasks::drops::Drops;
 use crate::tasks::fences::Fences;
 use crate::tasks::losses::Losses;
@@ -51,7 +51,7 @@ pub struct Node {
     counters: Counters,
 
     commands: Commands,
-    credit: CreditKeeper,
+    credit: CreditTask,
     throttles: Throttles,
     fences: Fences,
     drops: Drops,
@@ -81,7 +81,7 @@ impl Node {
             replica_actions: Vec::new(),
             counters: Counters::default(),
             commands: Commands::default(),
-            credit: CreditKeeper::default(),
+            credit: CreditTask::default(),
             throttles: Throttles::default(),
             fences: Fences::default(),
             drops: Drops::default(),

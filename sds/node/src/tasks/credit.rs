@@ -27,7 +27,7 @@ use crate::work::WorkQueue;
 
 /// How the devices of this server are divided among primaries.
 #[derive(Default)]
-pub(crate) struct CreditKeeper {
+pub(crate) struct CreditTask {
     /// The primaries that write to each device, each with one of its groups there.
     primaries: BTreeMap<DeviceId, BTreeMap<DeviceId, PgId>>,
     /// False at the start, and after groups or their primaries have changed.
@@ -39,7 +39,7 @@ pub(crate) struct CreditKeeper {
     copies_wait: BTreeMap<DeviceId, Fullness>,
 }
 
-impl CreditKeeper {
+impl CreditTask {
     /// Groups or their primaries have changed.
     pub(crate) fn outdate(&mut self) {
         self.is_current = false;

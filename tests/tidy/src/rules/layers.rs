@@ -8,7 +8,7 @@ use crate::violation::Violation;
 const NOBODYS: &[&str] = &["base", "common", "helper", "helpers", "lib", "misc", "shared", "types", "util", "utils"];
 
 /// Crates of ours that everybody's tests may use.
-const FOR_TESTS: &[&str] = &["allocations", "features", "harness", "random"];
+const FOR_TESTS: &[&str] = &["allocations", "features", "harness", "random", "rig", "rig-mdm", "rig-sds"];
 
 /// Crates out of place, dependencies against the direction, third-party types past their border.
 pub fn direction(workspace: &Workspace) -> Vec<Violation> {

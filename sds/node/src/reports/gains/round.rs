@@ -4,7 +4,7 @@
 //! the result of the last one, and visits no layer.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::{Gain, GainReport, GainScope};
@@ -39,13 +39,27 @@ struct Measured {
     is_coarse: bool,
 }
 
+/// A hash of all that gains depend on.
+#[derive(Default)]
+struct Inputs(Box<blake3::Hasher>);
+
+impl Hasher for Inputs {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        u64::from_le_bytes(*self.0.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
 pub(super) struct Round {
     /// The trees that are left, each with its pool and its next layer.
     trees: BTreeMap<VtreeId, (StoragePoolId, SnapSeq)>,
     groups: BTreeMap<StoragePoolId, Vec<(PgId, DeviceId)>>,
     family: Option<FamilySample>,
     /// Has hashed the families of the current tree so far.
-    inputs: DefaultHasher,
+    inputs: Inputs,
     earlier: Results,
     results: Results,
     family_samples: u64,
@@ -75,7 +89,7 @@ impl Round {
             trees,
             groups,
             family: None,
-            inputs: DefaultHasher::new(),
+            inputs: Inputs::default(),
             earlier,
             results: Results::default(),
             family_samples,
@@ -116,7 +130,7 @@ impl Round {
             }
         } else {
             self.trees.remove(&from.0);
-            self.inputs = DefaultHasher::new();
+            self.inputs = Inputs::default();
         }
         GROUP_COST * (1 + groups.len() as u64)
     }
