@@ -42,6 +42,10 @@ const FORECAST: &str = "a coded snapshot is removed";
 const CHUNKS: u64 = 32;
 const DATA_VOLUMES: usize = 11;
 const DEVICE_BYTES: u64 = 76 << 20;
+/// Rebuilds stop at 85 % of such a device, and writes at about 93 %. Work that has begun may end between the two.
+const BACKGROUND_PERCENT_MAX: u64 = 90;
+/// What such a device advances for shards, with one batch.
+const ADVANCED_PERCENT: u64 = 5;
 /// Data does not grow cold in the time of a seed.
 const DAY_S: u64 = 86_400;
 /// Encoding has ended if nothing changes for so long.
@@ -193,9 +197,10 @@ impl Coded<'_> {
         self.code_after(DAY_S)?;
         self.fill_with_copies(60..80)?;
         self.pool.note(LATE_ENCODING);
+        let before = self.pool.world.fullest_percent();
         self.code_after(1)?;
         self.await_rest();
-        self.demand_writes("the encoding has taken the space that writes need (P12)")?;
+        self.demand_room(before, "the encoding has taken the space that writes need (P12)")?;
         self.demand_free_space()
     }
 
@@ -229,18 +234,19 @@ impl Coded<'_> {
     /// P12: what is left of lost stripes is mirrored only as far as that leaves room for writes.
     fn lose_stripes(&mut self) -> Result<(), String> {
         self.code_after(1)?;
-        let percent = self.pool.rng.between(50, 65);
+        let percent = self.pool.rng.between(55, 75);
         while self.pool.world.fullest_percent() < percent && self.add_chunks(4) {
             self.pool.world.run_for(5 * SECOND);
         }
         self.await_rest();
         self.pool.note(SALVAGE);
+        let before = self.pool.world.fullest_percent();
         self.pool.world.core.watch.accepts_loss = true;
         let servers = self.pool.world.core.directory.sds_nodes.clone();
         servers.into_iter().take(self.scheme.parity() + 1).for_each(|server| self.rot(server));
         self.pool.world.run_for(20 * SECOND);
         self.await_rest();
-        self.demand_writes("lost stripes have filled the pool (P12)")
+        self.demand_room(before, "lost stripes have filled the pool (P12)")
     }
 
     /// S3: bad shards count from the moment that they are known.
@@ -357,6 +363,15 @@ impl Coded<'_> {
         while before.replace(self.pool.world.used_bytes()) != Some(self.pool.world.used_bytes()) {
             self.pool.world.run_for(AT_REST_AFTER_S * SECOND);
         }
+    }
+
+    /// The fullest device had so many percent. Work in the background must have stopped about where rebuilds do.
+    fn demand_room(&mut self, before: u64, failure: &str) -> Result<(), String> {
+        let percent = self.pool.world.fullest_percent();
+        if percent > BACKGROUND_PERCENT_MAX.max(before + ADVANCED_PERCENT) {
+            return Err(self.pool.world.wrong(&format!("{failure}: a device went from {before} % to {percent} %")));
+        }
+        self.demand_writes(failure)
     }
 
     /// A small write to each group, and all that waited before, must be answered.
