@@ -99,12 +99,18 @@ impl World {
         stores.filter(|(_, store)| store.counters().repairs > ISOLATED_BLOCKS_MAX).map(|(device, _)| device).collect()
     }
 
+    /// True if a volume outside the trash shows the layer. The status speaks only of those.
+    fn is_in_use(&self, layer: LayerKey) -> bool {
+        let mut volumes = self.state().into_iter().flat_map(|state| state.volumes().values());
+        volumes.any(|volume| volume.vtree == layer.chunk.vtree && !volume.is_removed() && volume.shows(layer.snap_seq))
+    }
+
     fn forgotten_loss(&self, known: &BTreeSet<(PgId, LayerKey, u16)>) -> Option<String> {
         let groups = BTreeSet::from_iter(known.iter().map(|(pg, ..)| *pg));
         groups.into_iter().find_map(|pg| {
             let mut lost = self.lost_blocks(self.state()?.pg(pg)?).into_iter();
             let block =
-                lost.find(|(layer, block, _)| known.contains(&(pg, *layer, *block)) && !self.is_removed(*layer))?;
+                lost.find(|(layer, block, _)| known.contains(&(pg, *layer, *block)) && self.is_in_use(*layer))?;
             Some(format!("I63: the status is SAFE, and {block:?} is still lost"))
         })
     }
@@ -113,8 +119,7 @@ impl World {
         let configs = self.state()?.pgs().values().map(|record| &record.config);
         let copies = configs.flat_map(|config| config.isr.iter().map(|device| (config.pg, *device)));
         copies.filter(|(_, device)| repaired.contains(device)).find_map(|(pg, device)| {
-            let block =
-                self.plain_blocks_on(pg, device)?.bad.into_iter().find(|(layer, ..)| !self.is_removed(*layer))?;
+            let block = self.plain_blocks_on(pg, device)?.bad.into_iter().find(|(layer, ..)| self.is_in_use(*layer))?;
             Some(format!("I63: the status is SAFE, although {device} has needed repairs, and {block:?} is still bad"))
         })
     }

@@ -70,7 +70,7 @@ impl World {
     }
 
     /// True if the leader is deleting, or has deleted, every volume that shows the layer.
-    pub(super) fn is_removed(&self, layer: LayerKey) -> bool {
+    fn is_removed(&self, layer: LayerKey) -> bool {
         self.state().is_some_and(|state| {
             let mut tree = state.volumes().values().filter(|volume| volume.vtree == layer.chunk.vtree);
             !tree.any(|volume| !volume.removing && volume.shows(layer.snap_seq))
