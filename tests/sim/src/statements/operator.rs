@@ -93,7 +93,11 @@ impl World {
             let clients = directory.mappings.iter().map(|(_, sdc)| &directory.sdc_ids[sdc]);
             let mut nodes =
                 directory.mdm_nodes.iter().chain(&directory.sds_nodes).chain(directory.sdt_ids.values()).chain(clients);
-            nodes.all(|node| world.core.reach[*node].running) && world.disks().all(|slot| !world.is_dead(slot))
+            // A disk that hangs while it is erased holds no data. The managers give it up after ten minutes (docs/reference/disks.md).
+            let devices = world.state().into_iter().flat_map(|state| state.devices().values());
+            let mut disks =
+                devices.filter(|device| !device.is_being_erased()).filter_map(|device| world.slot_of(device.id));
+            nodes.all(|node| world.core.reach[*node].running) && disks.all(|slot| !world.is_dead(slot))
         };
         if is_done(self) {
             self.core.marks.hit("S7");
