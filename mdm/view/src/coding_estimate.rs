@@ -3,6 +3,7 @@
 use mdm_api::assessment::Resource;
 use mdm_api::coding::Scheme;
 use mdm_api::coding_estimate::{PoolEstimate, Usage, WithScheme};
+use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::space::RECORDS_PERCENT_MAX;
 use mdm_api::text::{sentence, size};
@@ -21,6 +22,7 @@ enum Verdict {
     TableFull,
     UnequalServers,
     PresentScheme,
+    DoesNotFit,
 }
 
 impl Verdict {
@@ -34,6 +36,7 @@ impl Verdict {
             Self::TableFull => "chunk_table_full",
             Self::UnequalServers => "unequal_servers",
             Self::PresentScheme => "present_scheme",
+            Self::DoesNotFit => "does_not_fit",
         }
     }
 }
@@ -144,6 +147,11 @@ impl<'a> Forecast<'a> {
         )
     }
 
+    /// Why `set` would refuse the scheme without `--accept-no-spare`.
+    fn refusal(&self) -> Option<&CommandError> {
+        self.estimate.refusals.iter().find(|(scheme, _)| *scheme == self.with.scheme).map(|(_, error)| error)
+    }
+
     fn verdict(&self) -> Verdict {
         let gains_little = self.more_data_percent() < GAIN_PERCENT_MIN;
         let excluded_bytes = self.estimate.figures.excluded_bytes + self.estimate.reserved_bytes;
@@ -151,6 +159,8 @@ impl<'a> Forecast<'a> {
             Verdict::TooFewFaultUnits
         } else if self.mirrored().bytes == 0 {
             Verdict::NoData
+        } else if !gains_little && self.refusal().is_some_and(|error| error.code == ErrorCode::WrongState) {
+            Verdict::DoesNotFit
         } else if !gains_little {
             Verdict::Pays
         } else if self.saving_percent() >= GAIN_PERCENT_MIN && self.fill(Some(self.with)).is_table_first() {
@@ -182,6 +192,7 @@ impl<'a> Forecast<'a> {
                 self.with.scheme.width()
             ),
             Verdict::PresentScheme => &change,
+            Verdict::DoesNotFit => return format!("{coding} is not possible yet: the servers have too little space."),
             Verdict::TooFewFaultUnits => return format!("{coding} is not possible: the pool has too few servers."),
             Verdict::NoData => return "There is nothing to estimate: the pool's working devices have no data.".into(),
             Verdict::SmallLayers => "most of the data is in chunk layers that are too small or too sparse",
@@ -194,8 +205,7 @@ impl<'a> Forecast<'a> {
     /// What a person must know beside the figures, in whole sentences.
     fn notes(&self) -> Vec<String> {
         let (mut notes, fill) = (Vec::new(), self.fill(Some(self.with)));
-        let refusal = self.estimate.refusals.iter().find(|(scheme, _)| *scheme == self.with.scheme);
-        notes.extend(refusal.map(|(_, error)| format!("{} {}", sentence(&error.message), sentence(&error.remedy))));
+        notes.extend(self.refusal().map(|error| format!("{} {}", sentence(&error.message), sentence(&error.remedy))));
         if self.estimate.present == Some(self.with.scheme) {
             notes.push(format!("The pool has {} already. The figures compare it with copies.", self.with.scheme));
         }
@@ -300,7 +310,6 @@ impl<'a> Forecast<'a> {
 #[cfg(test)]
 mod tests {
     use mdm_api::coding_estimate::Figures;
-    use mdm_api::error::{CommandError, ErrorCode};
 
     use super::*;
 
@@ -355,6 +364,16 @@ mod tests {
         let answer = answer(&estimate);
         assert_eq!((&answer["verdict"], &answer["more_data_percent"]), (&json!("unequal_servers"), &json!(-20)));
         assert!(answer["message"].as_str().unwrap().ends_with("fill up first, and about 20 % less data would fit."));
+    }
+
+    #[test]
+    fn a_scheme_that_is_refused_for_space_is_not_recommended() {
+        let mut estimate = pool(250);
+        estimate.refusals =
+            vec![(estimate.auto, CommandError::new(ErrorCode::WrongState, "It is too large", "add devices"))];
+        let answer = answer(&estimate);
+        assert_eq!((&answer["verdict"], &answer["pays"]), (&json!("does_not_fit"), &json!(false)));
+        assert_eq!(answer["notes"][0], "It is too large. Add devices.");
     }
 
     #[test]

@@ -55,8 +55,10 @@ fn of_pool(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &Stora
     sum.fault_units = state.fault_units_of(pool) as u64;
     let fit = SchemeFit::of(state, observed, survey, pool);
     let refusal = |scheme| {
-        let has_servers = state.choose_scheme(pool, CodingChoice::Scheme(scheme), false).map(drop);
-        Some((scheme, has_servers.and_then(|()| fit.check(state, Some(scheme))).err()?))
+        let choose = |accepts_no_spare| state.choose_scheme(pool, CodingChoice::Scheme(scheme), accepts_no_spare);
+        // A lack of space comes before the spare server, which the user can do without.
+        let lacks_space = choose(true).ok().and_then(|_| fit.check(state, Some(scheme)).err());
+        Some((scheme, lacks_space.or_else(|| choose(false).err())?))
     };
     sum.refusals = sum.figures.schemes.iter().filter_map(|with| refusal(with.scheme)).collect();
     let units = Units::of(slots_in(state, pool.id).map(|(_, slot)| slot));
