@@ -89,6 +89,12 @@ fn the_disks_of_a_server_that_flaps_are_not_marked_as_slow() {
     assert_eq!(run(147_067_582_996_313, &Options::default()).failure, None);
 }
 
+/// In this seed only one holder is short of space after the discards, and no write waits any more.
+#[test]
+fn stripes_shrink_for_a_small_holder_although_their_primaries_have_space() {
+    assert_eq!(sim::full_pool::coded::run(93_654_559_396_537, false).failure, None);
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

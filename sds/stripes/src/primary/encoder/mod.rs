@@ -6,7 +6,7 @@ mod search;
 use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::coding::Row;
-use mdm_api::epoch::{Seq, Term};
+use mdm_api::epoch::{Nanos, Seq, Term};
 use sds_api::block::LayerKey;
 use sds_api::stripe::BatchId;
 use sds_replica::Urgency;
@@ -133,7 +133,8 @@ impl Encoder {
                     && (row.is_some() || !kind.encodes())
             };
             let possible = Vec::from_iter(Kind::ALL.into_iter().filter(is_possible));
-            self.searches.advance(cx, group, ages, &possible);
+            let has_spare_room = cx.server().has_spare_room() && !self.is_refused_lately(cx.now());
+            self.searches.advance(cx, group, ages, &possible, has_spare_room);
             let salvage = Some(Kind::Salvage).filter(|kind| possible.contains(kind) && !self.salvages.is_empty());
             self.batch = salvage.or(self.searches.ready()).and_then(|kind| self.begin_batch(cx, group, kind, row));
         }
@@ -156,6 +157,11 @@ impl Encoder {
         self.next_batch.number = id.number.wrapping_add(1);
         let goal = Goal { kind, row: row.cloned(), uses_reserve: kind.shrinks() && self.needs_reserve(cx, kind) };
         Some(Batch::begin(cx, group, (id, slot), goal, layers))
+    }
+
+    /// Only refusals tell a primary that another device of its group is short of space.
+    fn is_refused_lately(&self, now: Nanos) -> bool {
+        self.refusals.values().any(|pause| pause.pause_ms > RETRY_MS && now < pause.until.plus_ms(RETRY_MS_MAX))
     }
 
     /// Old shards are deleted some seconds after their stripe was replaced. Only if that brings no room, a replacement takes the space of

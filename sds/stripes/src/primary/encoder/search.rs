@@ -76,7 +76,14 @@ impl Searches {
     }
 
     /// Layers of other kinds than the `possible` ones are only counted.
-    pub(super) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, group: &Group<'_>, ages: &Ages, possible: &[Kind]) {
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut GroupCx<'_, '_>,
+        group: &Group<'_>,
+        ages: &Ages,
+        possible: &[Kind],
+        has_spare_room: bool,
+    ) {
         self.begin_if_due(cx, group, ages);
         let Some(search) = &mut self.search else { return };
         if let Some(page) = search.listing.and_then(|ask| cx.take_result(ask)) {
@@ -86,7 +93,11 @@ impl Searches {
             let lost = BTreeSet::from_iter(group.replica.layers_of_lost_blocks().filter(|_| group.has_lost_stripes));
             for layer in &layers {
                 let is_lost = layer.stripe.is_some() && lost.contains(&layer.key);
-                let choice = if is_lost { Choice::Wait } else { choose(layer, situation(cx, group, ages, layer)) };
+                let choice = if is_lost {
+                    Choice::Wait
+                } else {
+                    choose(layer, situation(cx, group, ages, layer, has_spare_room))
+                };
                 search.note(layer, choice, possible);
                 // The sizes of a coded layer show a write only once that is applied, which changes no version.
                 search.has_waiting |= layer.stripe.is_some() && !ages.is_cold(layer.version);
@@ -165,7 +176,13 @@ impl Searches {
     }
 }
 
-fn situation(cx: &GroupCx<'_, '_>, group: &Group<'_>, ages: &Ages, layer: &LayerSpace) -> Situation {
+fn situation(
+    cx: &GroupCx<'_, '_>,
+    group: &Group<'_>,
+    ages: &Ages,
+    layer: &LayerSpace,
+    has_spare_room: bool,
+) -> Situation {
     let server = cx.server();
     Situation {
         copies: server.map().storage_pool(cx.pg.pool).map_or(2, |pool| pool.copies.into()),
@@ -173,7 +190,7 @@ fn situation(cx: &GroupCx<'_, '_>, group: &Group<'_>, ages: &Ages, layer: &Layer
         saved_blocks_min: server.saved_blocks_min(),
         is_cold: ages.is_cold(layer.version),
         is_old: layer.stripe.as_ref().is_some_and(|stripe| ages.is_old(stripe.batch())),
-        has_spare_room: server.has_spare_room(),
+        has_spare_room,
         is_full: server.is_full(),
     }
 }
