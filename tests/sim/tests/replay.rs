@@ -95,6 +95,12 @@ fn stripes_shrink_for_a_small_holder_although_their_primaries_have_space() {
     assert_eq!(sim::full_pool::coded::run(93_654_559_396_537, false).failure, None);
 }
 
+/// In this seed a holder loses a page of its chunk table, and then replays the deletion of some pages of a shard layer.
+#[test]
+fn a_shard_layer_without_pages_is_deleted() {
+    assert_eq!(run(75_562_819_020_957, &Options { with: vec![Fault::Code], ..Options::default() }).failure, None);
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

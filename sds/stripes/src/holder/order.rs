@@ -161,8 +161,8 @@ impl Order {
                 Step::Ask(cx.ask_store(Request::List { pg: shard_group(pg.pool), query }))
             }
             (&mut Work::List { reads, .. }, Some(Answer::Page(Page::Layers { layers, next }))) => {
-                let with_pages = layers.iter().filter(|layer| !layer.maps.present.is_empty());
-                let held = with_pages
+                let held = layers
+                    .iter()
                     .map(|layer| HeldBatch::new(BatchId::of_layer(layer.key), layer.maps.present, bad.of(layer.key)));
                 let (left, checked) =
                     if reads { (held.collect(), Vec::new()) } else { (VecDeque::new(), held.collect()) };
@@ -215,7 +215,7 @@ fn put(cx: &mut GroupCx<'_, '_>, log: &mut ShardLog, layer: LayerKey, present: B
 
 /// The entries that delete these pages. They need no space (P12).
 fn deletion(layer: LayerKey, present: BlockMap, pages: BlockMap) -> Vec<EntryBody> {
-    if !present.is_empty() && present.is_within(&pages) {
+    if pages == BlockMap::ALL || !present.is_empty() && present.is_within(&pages) {
         return vec![EntryBody::Drop { layers: LayerSet::One(layer) }];
     }
     pages.intersection(present).runs().into_iter().map(|blocks| EntryBody::Zero { layer, blocks }).collect()

@@ -210,7 +210,10 @@ fn candidates(listing: &Listing, first_open: BatchId) -> Candidates {
         .iter()
         .flat_map(|(target, held)| held.iter().flat_map(BTreeMap::values).map(move |held| (target, held)))
     {
-        let pages = held.pages.difference(named.get(&held.batch).copied().unwrap_or_default());
+        // The replay of a deletion leaves a layer without pages if the layer's record was lost.
+        let is_empty = held.pages.is_empty() && !named.contains_key(&held.batch);
+        let pages = if is_empty { BlockMap::ALL } else { held.pages };
+        let pages = pages.difference(named.get(&held.batch).copied().unwrap_or_default());
         if !pages.is_empty() && (!held.batch.is_from(first_open) || mutants::is_on(Mutant::DeleteRunningBatch)) {
             candidates.entry(*target).or_default().insert(held.batch, pages);
         }
