@@ -101,6 +101,12 @@ fn a_shard_layer_without_pages_is_deleted() {
     assert_eq!(run(75_562_819_020_957, &Options { with: vec![Fault::Code], ..Options::default() }).failure, None);
 }
 
+/// In this seed a fill needs a holder whose server has lost both the managers and its disk.
+#[test]
+fn nobody_is_told_to_wait_for_a_fill_that_depends_on_a_server_without_managers() {
+    assert_eq!(run(5_048_905_557_439, &Options { with: vec![Fault::Code], ..Options::default() }).failure, None);
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

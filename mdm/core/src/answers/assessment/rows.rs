@@ -69,13 +69,17 @@ impl RowFacts {
                 }
                 // A pause does not hold back stripes without a spare shard.
                 let pause = own.pause().filter(|_| row.spare_shards(works) > 0);
+                // A server without managers may still give its shards to a fill. But if its disk is gone, no wait would end.
+                let unmanaged = row.holders().find(|holder| facts.causes.is_unmanaged(*holder));
+                let link =
+                    unmanaged.filter(|_| row.spare_shards(works) < 0).map(|holder| facts.causes.devices[&holder]);
                 for (id, position) in row.iter() {
                     let is_missing = !position.complete_holder().is_some_and(works) || facts.shares_unit(row, id);
                     if !is_missing && position.holder.is_some_and(|holder| facts.is_counted(holder)) {
                         continue;
                     }
                     let obstacle = || obstacle(facts, own, &places, (config, row, id));
-                    let remedy = awaited.first().copied().or_else(obstacle).or(pause).unwrap_or(COPYING);
+                    let remedy = awaited.first().copied().or_else(obstacle).or(link).or(pause).unwrap_or(COPYING);
                     rows.lacking.add(record, remedy);
                     if is_missing {
                         rows.degraded.add(record, remedy);
