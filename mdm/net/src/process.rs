@@ -18,9 +18,14 @@ pub fn status(pid: impl std::fmt::Display) -> io::Result<Option<Status>> {
     read(format!("/proc/{pid}/status"))
 }
 
+/// True if the first thread of the process has ended. Its other threads may still keep all files and sockets open.
+pub fn is_ending(stat: &Stat) -> bool {
+    matches!(stat.state, 'Z' | 'X')
+}
+
 /// True if the process has ended, and only its exit code is left.
 pub fn is_dead(stat: &Stat) -> bool {
-    matches!(stat.state, 'Z' | 'X')
+    is_ending(stat) && stat.num_threads <= 1
 }
 
 fn read<T: FromRead>(path: impl AsRef<Path>) -> io::Result<Option<T>> {
@@ -57,6 +62,15 @@ mod tests {
     fn a_process_has_a_start_and_a_missing_one_is_no_error() {
         assert!(stat("self").unwrap().is_some_and(|own| own.starttime > 0 && !is_dead(&own)));
         assert!(stat(u32::MAX).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_process_is_not_dead_until_its_last_thread_has_ended() {
+        let mut process = stat("self").unwrap().unwrap();
+        (process.state, process.num_threads) = ('Z', 2);
+        assert!(is_ending(&process) && !is_dead(&process));
+        process.num_threads = 1;
+        assert!(is_dead(&process));
     }
 
     #[test]

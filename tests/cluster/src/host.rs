@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use mdm_net::process;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::shell;
@@ -161,6 +162,5 @@ fn mount_namespace(pid: &str) -> Option<PathBuf> {
 
 /// True unless it is gone or only waits for its parent to notice.
 fn is_alive(pid: Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
+    matches!(process::stat(pid.as_raw_nonzero()), Ok(Some(stat)) if !process::is_dead(&stat))
 }

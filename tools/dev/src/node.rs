@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use mdm_api::ids::ProcessIncarnation;
+use mdm_net::process::{Stat, is_dead};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::build::{build_missing, program};
@@ -38,17 +39,16 @@ impl Life {
     }
 }
 
-/// State letter and start time of a process, from /proc.
-pub fn stat(pid: i32) -> Option<(char, u64)> {
-    mdm_net::process::stat(pid).ok()?.map(|stat| (stat.state, stat.starttime))
+/// What /proc says of a process.
+pub fn stat(pid: i32) -> Option<Stat> {
+    mdm_net::process::stat(pid).ok()?
 }
 
 /// Where a node's process is.
 pub fn life(node: &Node) -> Life {
     let Some(process) = node.process else { return Life::Dead };
     match stat(process.pid) {
-        Some((letter, started)) if started == process.started => match letter {
-            'Z' | 'X' => Life::Dead,
+        Some(stat) if stat.starttime == process.started && !is_dead(&stat) => match stat.state {
             'T' | 't' => Life::Paused,
             _ => Life::Running,
         },
@@ -124,7 +124,8 @@ fn spawn_after(state: &mut State, name: &str, follows: Option<ProcessIncarnation
         .spawn()
         .with_context(|| format!("cannot start {name}"))?;
     let pid = i32::try_from(child.id()).context("the process id does not fit in 31 bits")?;
-    let (_, started) = stat(pid).with_context(|| format!("{name} exited immediately: see {}", node.log.display()))?;
+    let started =
+        stat(pid).with_context(|| format!("{name} exited immediately: see {}", node.log.display()))?.starttime;
     for saved in &mut state.saved.nodes {
         if saved.name == name {
             saved.process = Some(Process { pid, started, follows });

@@ -265,7 +265,7 @@ mod tests {
             serde_json::from_value(sds).unwrap()
         };
         let pid = std::process::id();
-        let (_, started) = crate::node::stat(pid as i32).unwrap();
+        let started = crate::node::stat(pid as i32).unwrap().starttime;
         let node = json!({
             "name": "sds1", "role": "sds", "address": "", "config": "", "log": "", "namespace": null, "ip": null,
             "process": { "pid": pid, "started": started, "follows": 8 },

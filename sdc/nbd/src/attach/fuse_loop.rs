@@ -149,7 +149,7 @@ fn start_holder(
 
 /// When a living process started, in ticks since boot; `None` if it is dead.
 pub(super) fn process_start(pid: u32) -> io::Result<Option<u64>> {
-    Ok(mdm_net::process::stat(pid)?.filter(|stat| !mdm_net::process::is_dead(stat)).map(|stat| stat.starttime))
+    Ok(mdm_net::process::stat(pid)?.filter(|stat| !mdm_net::process::is_ending(stat)).map(|stat| stat.starttime))
 }
 
 pub(super) fn alive(record: &Record) -> io::Result<bool> {
