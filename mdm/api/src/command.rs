@@ -299,6 +299,16 @@ pub enum AdminCommand {
         size_bytes: u64,
         labels: BTreeMap<String, String>,
     },
+    /// As `AddVolume`, with placement groups of its own. `near` is the data server that is to lead them. The bands of a pool's first
+    /// local volume are at most `band_bytes_max`, so that tests reach their ends with little data.
+    AddLocalVolume {
+        name: String,
+        storage_pool: Option<ObjectRef>,
+        size_bytes: u64,
+        labels: BTreeMap<String, String>,
+        near: Option<ObjectRef>,
+        band_bytes_max: Option<u64>,
+    },
     /// Reserves the whole size of a volume, or ends the reservation.
     SetThick {
         volume: ObjectRef,
@@ -514,6 +524,17 @@ pub enum AdminCommand {
     Share(ShareCommand),
 }
 
+impl DaemonCommand {
+    /// The changes of groups that it asks for.
+    pub fn pg_changes(&self) -> &[PgChange] {
+        match self {
+            Self::ChangePg(change) => std::slice::from_ref(change),
+            Self::ChangePgs(changes) => changes,
+            _ => &[],
+        }
+    }
+}
+
 impl AdminCommand {
     /// With `is_thick`, turns `AddVolume` into `AddThickVolume`. Other commands stay as they are.
     #[must_use]
@@ -620,6 +641,8 @@ pub enum DaemonCommand {
     DeviceGrown { sds: SdsId, incarnation: ProcessIncarnation, device: DeviceId, to: DeviceGrowth },
     /// A primary asks for a change of its group.
     ChangePg(PgChange),
+    /// The same for at most [`crate::limits::PG_CHANGES_MAX`] groups. Each change stands alone; one that is refused is skipped.
+    ChangePgs(Vec<PgChange>),
     /// A data client has started. `ip` is filled in by the leader, which sees where the client calls from.
     RegisterSdc {
         guid: Guid,

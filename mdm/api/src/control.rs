@@ -62,7 +62,7 @@ pub const CONTROL_VERSION_MIN: u16 = 12;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds
 /// of entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = Feature::BackupSets.log_rules();
+pub const LOG_RULES: u16 = Feature::LocalVolumes.log_rules();
 /// The rules that every member knows: those of release 0.5.0. A leader brings them in force before it logs anything else.
 pub const LOG_RULES_MIN: u16 = Feature::ErasureCoding.log_rules();
 
@@ -426,6 +426,9 @@ pub struct HeartbeatExtra {
     /// The devices that have completed an estimate of erasure coding in the last minutes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub coding_estimates: Vec<(DeviceId, DeviceEstimate)>,
+    /// What a copy takes of the local groups that it leads, some at a time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub local_groups: Vec<(PgId, u64)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.
@@ -483,6 +486,9 @@ pub struct DeviceReport {
     /// Bytes among `used_bytes` that hold no data any more. They are free after the next checkpoint.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub freed_bytes: u64,
+    /// Bytes among `used_bytes` that local groups take. They are counted less often.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub local_bytes: u64,
     /// Copies to it wait for space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copies_wait: bool,

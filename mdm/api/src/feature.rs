@@ -85,6 +85,10 @@ pub enum Feature {
     ExpiringDockerTokens,
     /// An application's volumes are backed up and replaced together, and the records of backups follow their stores.
     BackupSets,
+    /// A V-Tree can have placement groups of its own.
+    LocalVolumes,
+    /// A data server asks for changes of many groups in one command.
+    BatchedChanges,
 }
 
 impl Feature {
@@ -128,6 +132,7 @@ impl Feature {
             NvmeHostIps => (33, [0, 6]),
             ExpiringDockerTokens => (34, [0, 6]),
             BackupSets => (35, [0, 6]),
+            LocalVolumes | BatchedChanges => (36, [0, 6]),
         }
     }
 

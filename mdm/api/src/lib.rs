@@ -46,6 +46,7 @@ pub mod journal;
 pub mod labels;
 pub mod latency;
 pub mod launcher;
+pub mod layout;
 pub mod limits;
 pub mod map;
 pub mod map_file;

@@ -61,3 +61,5 @@ pub const VOLUME_BYTES_MAX: u64 = 1 << 50;
 pub const PG_COUNT_DEFAULT: u32 = 1024;
 /// The most placement groups of a pool.
 pub const PG_COUNT_MAX: u32 = 65_536;
+/// Changes of groups in one command of a data server: some 25 KiB.
+pub const PG_CHANGES_MAX: usize = 256;

@@ -15,6 +15,7 @@ use crate::ids::{
     DeviceId, FaultSetId, GroupId, KeyId, MdmId, PeerId, PgId, ProtectionDomainId, SdcId, SdsId, SdtId, StoragePoolId,
     SystemId, VolumeId,
 };
+use crate::layout::Layout;
 use crate::model::{
     Device, DomainKey, FaultSet, Mapping, Mdm, ProtectionDomain, Sdc, Sds, StoragePool, System, Transport, Volume,
 };
@@ -210,6 +211,11 @@ impl ClusterMap {
             Some(MapObject::System(System { rescue_notes: Some(notes), .. })) => notes.rescued_at,
             _ => Revision(0),
         }
+    }
+
+    /// How the chunks of a volume are placed. `None` if its pool is missing, or places them in a way that this release does not know.
+    pub fn layout(&self, volume: &Volume) -> Option<Layout> {
+        Layout::of(self.storage_pool(volume.pool)?, volume)
     }
 
     /// The whole map, as a delta from revision 0.

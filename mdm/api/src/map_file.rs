@@ -83,7 +83,12 @@ mod tests {
     use crate::model::System;
 
     fn write(from: u64, to: u64) -> Vec<u8> {
-        let changed = vec![MapObject::System(System { id: SystemId(7), name: format!("n{to}"), rescue_notes: None })];
+        let changed = vec![MapObject::System(System {
+            id: SystemId(7),
+            name: format!("n{to}"),
+            rescue_notes: None,
+            takes_batches: false,
+        })];
         MapWrite(MapDelta { from: Revision(from), to: Revision(to), changed, removed: Vec::new() }).to_bytes()
     }
 

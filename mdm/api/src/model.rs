@@ -36,6 +36,9 @@ pub struct System {
     /// Kept by managers of release 0.3.0 and later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rescue_notes: Option<RescueNotes>,
+    /// All managers know [`crate::command::DaemonCommand::ChangePgs`].
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub takes_batches: bool,
 }
 
 /// What a member of the metadata manager's group does.
@@ -236,9 +239,21 @@ pub struct StoragePool {
     /// Set until its first volume if nobody has chosen its copies. `copies` and `min_isr` are then what it would get now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undecided: Option<Undecided>,
+    /// Set from its first local tree on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<LocalTrees>,
     /// Fields that are encoded as a nested map.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra: PoolExtra,
+}
+
+/// What the local trees of a pool have in common. See [`crate::layout`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalTrees {
+    /// The addresses that one band covers: a power of two, fixed for life.
+    pub band_bytes: u64,
+    /// The first group of the next tree. No index is used twice, because a returning disk could bring an old log into a new group.
+    pub next_first: u32,
 }
 
 /// The newer fields of a [`StoragePool`].
@@ -511,6 +526,9 @@ pub struct Volume {
     /// Its pool reserves its whole size for the layer that it writes to. Its snapshots and clones are thin.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_thick: bool,
+    /// Set if its tree is local: the index of the first of its own groups. See [`crate::layout`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_group: Option<u32>,
     /// Fields that are encoded as a nested map.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra: VolumeExtra,
@@ -581,6 +599,11 @@ impl Volume {
     /// True if it is this part of a replication group.
     pub fn is_replica(&self, part: Part) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.part == part)
+    }
+
+    /// True if erasure coding applies to its data. Local groups have no rows.
+    pub fn may_be_coded(&self) -> bool {
+        !self.extra.stays_mirrored && self.first_group.is_none()
     }
 
     /// True if its pool reserves space for it now.

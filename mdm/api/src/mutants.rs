@@ -218,6 +218,12 @@ pub enum Mutant {
     HideMissingShards,
     /// I46: a removal by force counts on holders that are away.
     ExpectHoldersBack,
+    /// P11: a server erases a local group because its map lacks it.
+    ForgetUnlistedGroups,
+    /// P11: a rescue makes the local groups that its map lacks anew, whoever has their copies.
+    RescueMakesGroupsAnew,
+    /// P12: local copies stay on a device however full it is.
+    KeepLocalCopies,
 }
 
 impl Mutant {
@@ -328,6 +334,9 @@ impl Mutant {
         Self::SalvageWithoutRoom,
         Self::HideMissingShards,
         Self::ExpectHoldersBack,
+        Self::ForgetUnlistedGroups,
+        Self::RescueMakesGroupsAnew,
+        Self::KeepLocalCopies,
     ];
 }
 

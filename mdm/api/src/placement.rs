@@ -13,7 +13,7 @@ pub const PLACEMENT_VERSION: u16 = 1;
 pub const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A well-known 64-bit finaliser (SplitMix64, Steele et al. 2014): every bit of the input moves every bit of the output.
-const fn mix(mut x: u64) -> u64 {
+pub const fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -50,6 +50,9 @@ pub struct RecollectionExtra {
     /// The positions of which its open devices have shards.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub positions: Vec<(PgId, PositionId, DeviceId)>,
+    /// The local trees of which its open devices have layers, each with its first group.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub local_trees: BTreeMap<VtreeId, PgId>,
 }
 
 /// A layer that a data server holds in at least one chunk.

@@ -78,7 +78,9 @@ impl AdminCommand {
             Self::AddSdc { .. } => ("add_sdc", Administrator),
             Self::RenameSdc { .. } => ("rename_sdc", Configure),
             Self::RemoveSdc { .. } => ("remove_sdc", Administrator),
-            Self::AddVolume { .. } | Self::AddThickVolume { .. } => ("add_volume", Configure),
+            Self::AddVolume { .. } | Self::AddThickVolume { .. } | Self::AddLocalVolume { .. } => {
+                ("add_volume", Configure)
+            }
             Self::SetThick { .. } => ("set_volume_provisioning", Configure),
             Self::LabelVolume { .. } => ("label_volume", Configure),
             Self::RenameVolume { .. } => ("rename_volume", Configure),
@@ -144,7 +146,7 @@ impl DaemonCommand {
             Self::DeviceRefused { .. } => "device_refused",
             Self::DeviceGrown { .. } => "device_grown",
             Self::DeviceFailed { .. } => "device_failed",
-            Self::ChangePg(_) => "change_pg",
+            Self::ChangePg(_) | Self::ChangePgs(_) => "change_pg",
             Self::RegisterSdc { .. } => "register_sdc",
             Self::OpenMapping { .. } => "open_mapping",
             Self::MoveVolumes { .. } => "move_volumes",

@@ -24,7 +24,9 @@ const BATCH_UNITS: u64 = CHUNK_UNITS;
 pub enum Use {
     /// A merge whose result is larger than its two layers, and other work that can wait.
     Growth,
-    /// The same while a copy lacks records, which every merge frees.
+    /// Copies of local groups. Beyond this limit they move to emptier devices, if the pool has any.
+    LocalCopy,
+    /// Growth while a copy lacks records, which every merge frees.
     UrgentGrowth,
     /// Copies and shards for a rebuild, a removal, rebalancing or a higher number of copies.
     Copy,
@@ -75,8 +77,9 @@ pub enum Shortage {
 
 impl Use {
     /// In the order in which they stop. On a device of less than 160 MiB, the three uses for stripes may stop out of turn.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Growth,
+        Self::LocalCopy,
         Self::UrgentGrowth,
         Self::Copy,
         Self::IncompleteCopy,
@@ -98,6 +101,7 @@ impl Use {
         match self {
             // That is more than a pool has when it counts as nearly full.
             Self::Growth => (total * 30 / 100).max(of(Self::Copy)),
+            Self::LocalCopy => (total * 20 / 100).max(of(Self::Copy)),
             Self::UrgentGrowth | Self::Copy => of(Self::Write) + for_clients,
             Self::IncompleteCopy => of(Self::Write) + for_clients / 2,
             // Writes of whole chunks stop here. Smaller ones go on until only the reserve is left.
@@ -133,7 +137,7 @@ pub fn allowance(of: Use, fill: &Fill, primaries: u64) -> Result<u64, Shortage> 
         Use::Growth | Use::UrgentGrowth => units(of, soon_free).map(part),
         // Units that wait for a checkpoint count, but what is usable now must not fall to where copies are deleted.
         Use::Copy => records().and(units(Use::IncompleteCopy, fill.free_units)).and(units(of, soon_free)).map(part),
-        Use::IncompleteCopy => records().and(units(of, soon_free)).map(part),
+        Use::LocalCopy | Use::IncompleteCopy => records().and(units(of, soon_free)).map(part),
         // A unit may be the first of its chunk, and then takes a record too.
         Use::Write => {
             let of_units = credit(fill.units, fill.free_units, primaries, CREDIT_UNITS_MIN);
@@ -165,8 +169,9 @@ fn overdraft(total: u64) -> u64 {
     (total / 256).max(2 * BATCH_UNITS)
 }
 
-/// True if so few units or records are free that every merge is worth its cost. That begins before copies stop.
-pub fn merges_are_urgent(total: u64, free: u64, primaries: u64) -> bool {
+/// True if so few units or records are free that every merge is worth its cost, and local copies leave at full speed. That begins
+/// before copies stop.
+pub fn freeing_is_urgent(total: u64, free: u64, primaries: u64) -> bool {
     free < (total * 15 / 100).max(Use::Copy.free_units(total, primaries))
 }
 

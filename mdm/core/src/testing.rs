@@ -3,7 +3,7 @@
 pub(crate) mod rows;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::audit::By;
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand, PresentedDevice, StoreVerdict};
@@ -23,7 +23,7 @@ use crate::observed::Observed;
 use crate::planning::reconcile;
 use crate::planning::reconcile::Reconcilers;
 use crate::replicated::command::{Command, CreateSystem, LeaderCommand, LogEntry};
-use crate::replicated::state::{Deltas, Devices, Groups, PgRecord, State};
+use crate::replicated::state::{Deltas, Devices, Groups, Holding, PgRecord, State};
 
 pub(crate) const GIB: u64 = 1 << 30;
 
@@ -193,6 +193,12 @@ impl World {
         id
     }
 
+    pub(crate) fn add_local_volume(&mut self, name: &str, size_bytes: u64, near: Option<&str>) -> VolumeId {
+        let answer = self.admin(local_volume(name, size_bytes, near));
+        let Ok(CommandAnswer::Volume { id, .. }) = answer else { panic!("{answer:?}") };
+        id
+    }
+
     pub(crate) fn add_sdc(&mut self, number: u8) -> SdcId {
         let guid = Guid([number; 16]);
         let command = DaemonCommand::RegisterSdc { guid, name: None, address: format!("127.0.0.1:{number}"), ip: None };
@@ -329,6 +335,11 @@ impl World {
     }
 }
 
+pub(crate) fn local_volume(name: &str, size_bytes: u64, near: Option<&str>) -> AdminCommand {
+    let (name, near, labels) = (name.to_owned(), near.map(Into::into), BTreeMap::new());
+    AdminCommand::AddLocalVolume { name, storage_pool: None, size_bytes, labels, near, band_bytes_max: None }
+}
+
 pub(crate) fn id(number: u64) -> mdm_api::command::ObjectRef {
     mdm_api::command::ObjectRef(format!("{number:016x}"))
 }
@@ -355,8 +366,10 @@ pub(crate) struct Live {
     pub(crate) opening: Vec<(DeviceId, Nanos)>,
     /// Devices without room.
     pub(crate) full: BTreeSet<DeviceId>,
-    /// What each copy of a group takes, if devices report their space.
+    /// What each copy of a striped group takes, if devices report their space.
     pub(crate) group_bytes: Option<u64>,
+    /// What each copy of a local group then takes.
+    pub(crate) local_bytes: BTreeMap<PgId, u64>,
     /// How much of their chunk tables they then report as used.
     pub(crate) table_percent: u64,
     /// Learners that have everything as of some moment.
@@ -384,6 +397,7 @@ impl Live {
             opening: Vec::new(),
             full: BTreeSet::new(),
             group_bytes: None,
+            local_bytes: BTreeMap::new(),
             table_percent: 0,
             whole: BTreeSet::new(),
             cut: BTreeSet::new(),
@@ -439,6 +453,8 @@ impl Live {
                 heartbeat.tails.extend(self.learners(sds));
                 let is_own = |device| self.world.state.sds_of(device).is_some_and(|own| own.id == sds);
                 heartbeat.extra.coding.extend(self.coding.iter().filter(|(device, _)| is_own(*device)).cloned());
+                let led = self.local_bytes.iter().filter(|(pg, _)| self.world.pg(**pg).primary.is_some_and(is_own));
+                heartbeat.extra.local_groups.extend(led.map(|(pg, bytes)| (*pg, *bytes)));
                 for (device, began) in
                     self.opening.iter().filter(|(device, _)| self.world.state.devices()[device].sds == sds)
                 {
@@ -468,16 +484,32 @@ impl Live {
     fn space_reports(&self, sds: SdsId, group_bytes: u64) -> Vec<DeviceReport> {
         let state = &self.world.state;
         let report = |device: DeviceId| {
-            let copies =
-                state.pgs.holdings().get(&device).map_or(0, |held| held.groups.len() as u64 - held.new_copies());
+            let striped =
+                |held: &Holding| held.groups.len() as u64 + held.new_local() - held.local() - held.new_copies();
+            let (copies, local_bytes) =
+                (state.pgs.holdings().get(&device).map_or(0, striped), self.local_bytes_on(device));
             let shard_bytes = self.coding.iter().find(|(own, _)| *own == device).map_or(0, |(_, own)| own.shard_bytes);
-            let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes + shard_bytes);
+            let (size_bytes, used_bytes) =
+                (state.devices()[&device].size_bytes, copies * group_bytes + shard_bytes + local_bytes);
             let nearly_full = used_bytes > mdm_api::space::Use::IncompleteCopy.used_bytes(size_bytes, 1);
             let free_bytes = size_bytes.saturating_sub(used_bytes);
             let places_percent = self.table_percent;
-            DeviceReport { device, used_bytes, free_bytes, nearly_full, places_percent, ..DeviceReport::default() }
+            DeviceReport {
+                device,
+                used_bytes,
+                free_bytes,
+                local_bytes,
+                nearly_full,
+                places_percent,
+                ..DeviceReport::default()
+            }
         };
         state.devices_of(sds).into_iter().map(report).collect()
+    }
+
+    pub(crate) fn local_bytes_on(&self, device: DeviceId) -> u64 {
+        let whole = self.world.state.pgs.local_on(device).filter(|record| !record.new_copies.contains(&device));
+        whole.filter_map(|record| self.local_bytes.get(&record.config.pg)).sum()
     }
 
     /// What learners say that nobody leads.
@@ -574,7 +606,8 @@ fn check_index(state: &State) {
         let is_leaving = |record: &PgRecord| record.replacing.is_some_and(|replacing| replacing.from == *device);
         assert_eq!(holding.leads(), count(&|record| record.config.primary == Some(*device)));
         assert_eq!(holding.in_sync(), count(&|record| record.config.isr.contains(device)));
-        assert_eq!(holding.load(), count(&|record| record.config.names(*device) && !is_leaving(record)));
+        let is_load = |record: &PgRecord| record.config.names(*device) && !record.config.pg.is_local();
+        assert_eq!(holding.load(), count(&|record| is_load(record) && !is_leaving(record)));
     }
 }
 

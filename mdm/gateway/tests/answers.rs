@@ -59,6 +59,7 @@ fn volume(id: VolumeId, name: &str) -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        first_group: None,
         extra: Default::default(),
     }
 }
@@ -128,6 +129,7 @@ fn view() -> SystemView {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        local: None,
         extra: Default::default(),
     };
     let sdc = Sdc {
@@ -163,7 +165,7 @@ fn view() -> SystemView {
         remedy: name("replace it"),
     };
     SystemView {
-        system: System { id: SYSTEM, name: name("house"), rescue_notes: None },
+        system: System { id: SYSTEM, name: name("house"), rescue_notes: None, takes_batches: false },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: DOMAIN,

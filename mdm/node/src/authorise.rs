@@ -77,8 +77,9 @@ pub(crate) fn demand_own(state: &State, peer: PeerRole, command: &DaemonCommand)
             | DaemonCommand::DeviceGrown { sds, .. }
             | DaemonCommand::DeviceFailed { sds, .. },
         ) => peer == *sds,
-        (PeerRole::Sds(peer), DaemonCommand::ChangePg(change)) => {
-            state.devices().get(&change.proposer).is_some_and(|device| device.sds == peer)
+        (PeerRole::Sds(peer), DaemonCommand::ChangePg(_) | DaemonCommand::ChangePgs(_)) => {
+            let mut proposers = command.pg_changes().iter().map(|change| state.devices().get(&change.proposer));
+            proposers.all(|device| device.is_some_and(|device| device.sds == peer))
         }
         (PeerRole::Sdc(peer), DaemonCommand::RegisterSdc { guid, .. }) => {
             state.sdcs().get(&peer).is_some_and(|sdc| sdc.guid == *guid)

@@ -257,10 +257,10 @@ impl Node {
                 });
                 match allowed {
                     Ok(()) => {
-                        if let DaemonCommand::ChangePg(change) = &command
-                            && let Some(step) = appoint::before_change(&self.state, change)
-                        {
-                            self.propose(clock, 0, step, Purpose::Unasked);
+                        for change in command.pg_changes() {
+                            if let Some(step) = appoint::before_change(&self.state, change) {
+                                self.propose(clock, 0, step, Purpose::Unasked);
+                            }
                         }
                         let ip = self.connections.get(key.connection).and_then(Connection::ip);
                         let command = Command::Daemon(admit::daemon(command, ip));
@@ -320,6 +320,11 @@ impl Node {
                 self.answer_ok(key, Response::Noted, out);
             }
             Request::Query(query) => self.read(clock, Read::Query(key, query)),
+            Request::Credential { volume, .. }
+                if let Err(error) = self.observed.versions.admit_user(&self.state, peer, volume) =>
+            {
+                self.answer(key, Err(error), out);
+            }
             Request::Credential { volume, opener } => match peer {
                 PeerRole::Sdc(sdc) => match self.demand_one_client(clock.now, key, peer) {
                     Ok(()) => self.read(clock, Read::Credential { key, volume, sdc, opener }),

@@ -2,22 +2,18 @@
 
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, SnapSeq, Term};
-use mdm_api::ids::{PgId, SdcId, SdsId, StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{PgId, SdcId, SdsId, VolumeId};
+use mdm_api::layout::Layout;
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
-use mdm_api::placement::{PLACEMENT_VERSION, pg_index};
 
 use crate::io::IoError;
 
 /// What a session needs to know of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
-    /// The pool that keeps it.
-    pub pool: StoragePoolId,
-    /// Groups of the pool.
-    pub pg_count: u32,
-    /// Its tree.
-    pub vtree: VtreeId,
+    /// The groups that keep it.
+    pub layout: Layout,
     /// Its size in bytes.
     pub size_bytes: u64,
     /// The snapshot sequence that its writes carry.
@@ -31,13 +27,8 @@ impl Geometry {
     pub fn of(map: &ClusterMap, volume: VolumeId) -> Result<Self, IoError> {
         let volume = map.volume(volume).filter(|volume| !volume.removing).ok_or(IoError::VolumeGone)?;
         let pool = map.storage_pool(volume.pool).ok_or(IoError::VolumeGone)?;
-        if pool.placement_version != PLACEMENT_VERSION || !pool.pg_count.is_power_of_two() {
-            return Err(IoError::UnknownPlacement(pool.placement_version));
-        }
         Ok(Self {
-            pool: pool.id,
-            pg_count: pool.pg_count,
-            vtree: volume.vtree,
+            layout: Layout::of(pool, volume).ok_or(IoError::UnknownPlacement(pool.placement_version))?,
             size_bytes: volume.size_bytes,
             snap_seq: volume.snap_seq,
             is_held: volume.cut.is_some(),
@@ -46,7 +37,7 @@ impl Geometry {
 
     /// The group that keeps a chunk.
     pub fn pg(&self, chunk: u64) -> PgId {
-        PgId { pool: self.pool, index: pg_index(self.vtree, chunk, self.pg_count) }
+        self.layout.group_of(chunk)
     }
 }
 

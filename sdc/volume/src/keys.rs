@@ -207,6 +207,7 @@ mod tests {
             content_root: None,
             replica: None,
             is_thick: false,
+            first_group: None,
             extra: Default::default(),
         }
     }

@@ -23,8 +23,14 @@ pub const TICKET_WARNING_MS: u64 = 10_000;
 pub const DROPS_AT_ONCE: usize = 512;
 /// Of these, waiting in one group.
 pub const DROPS_PER_GROUP_MAX: usize = 64;
+/// Trees without a volume that a heartbeat names.
+pub const ORPHANS_REPORTED_MAX: usize = 64;
 /// Proposals under way to the metadata manager; the others wait, one for each group.
 pub const PROPOSALS_MAX: usize = 192;
+/// Commands with proposals under way to managers that take batches.
+const PROPOSAL_BATCHES_MAX: usize = 32;
+/// Replicas that get a tick within [`sds_replica::limits::RECHECK_MS`]. After a failure, thousands want one as often as that.
+pub const TICKS_AT_ONCE: usize = 1024;
 /// How long one of those that wait counts: its replica repeats it five times a second while it wants it.
 pub const PROPOSAL_KEPT_MS: u64 = 500;
 /// How long after a failure a command about a device or the registration is tried again.
@@ -99,6 +105,8 @@ pub struct WorkLimits {
     pub page_layers: usize,
     /// The blocks that the encoding of a layer must save, over all its copies.
     pub saved_blocks_min: usize,
+    /// Commands with proposals that may be under way. Further proposals wait, and then share a command.
+    pub proposal_batches_max: usize,
 }
 
 impl Default for WorkLimits {
@@ -108,6 +116,7 @@ impl Default for WorkLimits {
             dirty_pages_max: DIRTY_PAGES_MAX,
             page_layers: PAGE_LAYERS,
             saved_blocks_min: SAVED_BLOCKS_MIN,
+            proposal_batches_max: PROPOSAL_BATCHES_MAX,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! This process in its system: the time, its registration, and the cluster map that it follows. All other parts read it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::address::AddressRole;
 use mdm_api::config::PgConfig;
@@ -39,8 +39,8 @@ pub(crate) struct Process {
     map: ClusterMap,
     /// The servers of the devices that were looked up since the map last changed.
     device_servers: IdTable<SdsId>,
-    /// The groups of the map that name a device of this server.
-    own_groups: BTreeSet<PgId>,
+    /// The groups of the map that name a device of this server, each with the last revision in which it did not.
+    own_groups: BTreeMap<PgId, Revision>,
     /// The groups with shard sets of which this server has a copy or shards.
     coded_groups: BTreeSet<PgId>,
     /// What the map last said of rehearsed failures.
@@ -59,7 +59,7 @@ impl Process {
             manager_time: None,
             map: ClusterMap::default(),
             device_servers: IdTable::default(),
-            own_groups: BTreeSet::new(),
+            own_groups: BTreeMap::new(),
             coded_groups: BTreeSet::new(),
             rehearsal: None,
         }
@@ -191,11 +191,19 @@ impl Process {
             let is_coded = config
                 .filter(|config| !config.extra.rows.is_empty())
                 .is_some_and(|config| has_copy || config.shard_devices().any(|device| self.is_own(device)));
-            for (groups, is_among) in [(&mut self.own_groups, has_copy), (&mut self.coded_groups, is_coded)] {
-                _ = if is_among { groups.insert(pg) } else { groups.remove(&pg) };
+            if has_copy {
+                self.own_groups.entry(pg).or_insert(delta.from);
+            } else {
+                self.own_groups.remove(&pg);
             }
+            _ = if is_coded { self.coded_groups.insert(pg) } else { self.coded_groups.remove(&pg) };
         }
         Ok(true)
+    }
+
+    /// True if the managers take several changes of groups in one command.
+    pub(crate) fn may_batch(&self) -> bool {
+        matches!(self.map.object(MapKey::System), Some(MapObject::System(system)) if system.takes_batches)
     }
 
     /// True if the map says that the device is one of this server's.
@@ -211,7 +219,7 @@ impl Process {
         self.map.storage_pool(self.map.device(device)?.pool)
     }
 
-    pub(crate) fn own_groups(&self) -> &BTreeSet<PgId> {
+    pub(crate) fn own_groups(&self) -> &BTreeMap<PgId, Revision> {
         &self.own_groups
     }
 
@@ -233,7 +241,7 @@ impl Process {
 
     /// The configurations of the groups that name a device of this server.
     pub(crate) fn own_configs(&self) -> impl Iterator<Item = &PgConfig> {
-        self.own_groups.iter().filter_map(|pg| self.map.pg(*pg))
+        self.own_groups.keys().filter_map(|pg| self.map.pg(*pg))
     }
 
     /// A server with the addresses at which other servers reach it.

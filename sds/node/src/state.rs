@@ -3,9 +3,9 @@
 use std::cell::LazyCell;
 
 use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::{DeviceId, ProcessIncarnation, SdsId, VolumeId};
-use mdm_api::map::ClusterMap;
-use mdm_api::model::Volume;
+use mdm_api::ids::{DeviceId, ProcessIncarnation, SdsId, VolumeId, VtreeId};
+use mdm_api::map::{ClusterMap, MapKey, MapObject};
+use mdm_api::model::{System, Volume};
 use sds_api::block::LayerKey;
 use sds_api::client::{ClientError, ClientOperation, ClientRequest};
 use sds_api::entry::WriteIdentity;
@@ -103,6 +103,20 @@ impl State {
 
     pub(crate) fn is_usable(&self, device: DeviceId) -> bool {
         self.devices.is_usable(&self.process, device)
+    }
+
+    /// True if the map has a volume of the tree.
+    pub(crate) fn has_tree(&self, vtree: VtreeId) -> bool {
+        self.volumes.of_tree(self.map(), vtree).next().is_some()
+    }
+
+    /// True if the tree has no volume, and its removal is on record (I46).
+    pub(crate) fn is_tree_removed(&self, vtree: VtreeId) -> bool {
+        let Some(MapObject::System(System { rescue_notes: Some(notes), .. })) = self.map().object(MapKey::System)
+        else {
+            return false;
+        };
+        !self.has_tree(vtree) && notes.is_removed(vtree, self.map().revision(), self.volumes.newest())
     }
 
     /// True if a thick volume writes to the layer.

@@ -137,6 +137,8 @@ pub enum Event {
         /// How.
         result: StoreResult,
     },
+    /// The map has lost the group. The copy takes no more entries, and stays until it gets a configuration again.
+    Unlisted,
     /// The store wants to move its tail: answer with `SaveState` as of the last committed entry.
     WantState,
     /// The store found signs of damage when it was opened, and has room for a state: save whether this copy is in doubt.

@@ -325,6 +325,7 @@ impl Replica {
             Event::PeerConnected { device, incarnation } => self.on_connected(cx, device, incarnation),
             Event::PeerLost { device, reset } => self.on_lost(cx, device, reset),
             Event::Store { token, result } => self.on_store(cx, token, result),
+            Event::Unlisted => self.on_unlisted(cx),
             Event::WantState => self.save_state(cx),
             Event::SaveDoubt => self.save_doubt(cx),
             Event::BadBlock { layer, block } => self.on_bad_block(layer, block),
@@ -457,6 +458,13 @@ impl Replica {
         } else {
             self.become_role(Role::Learner);
         }
+    }
+
+    fn on_unlisted(&mut self, cx: &mut Cx<'_>) {
+        self.end_local_reads(cx);
+        self.end_leader(cx, &Err(ClientError::Retry));
+        self.freeze(cx);
+        (self.config, self.locations) = (None, SmallMap::default());
     }
 
     /// Moves to a role along the picture in `role`.

@@ -49,7 +49,7 @@ pub fn map_with(ips: &HostIps) -> ClusterMap {
         })
     };
     let changed = vec![
-        MapObject::System(System { id: SYSTEM, name: "sample".to_owned(), rescue_notes: None }),
+        MapObject::System(System { id: SYSTEM, name: "sample".to_owned(), rescue_notes: None, takes_batches: false }),
         MapObject::Sdt(Target {
             id: SDT,
             name: "sdt".to_owned(),

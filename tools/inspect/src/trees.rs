@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
+use mdm_api::layout::{BAND_BYTES_MIN, Layout};
 use mdm_api::limits::PG_COUNT_MAX;
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use mdm_api::text;
@@ -24,6 +25,8 @@ pub struct Tree {
     /// Up to where something was written. The volume may be larger.
     pub end_bytes: u64,
     pub layers: BTreeSet<SnapSeq>,
+    /// Set if it is local.
+    pub first_group: Option<u32>,
 }
 
 impl Tree {
@@ -38,7 +41,12 @@ impl Tree {
 pub struct Trees {
     pub trees: BTreeMap<VtreeId, Tree>,
     pools: BTreeMap<StoragePoolId, GroupCount>,
+    /// For the local trees of each pool, a bit for each size of band with which all their chunks are in their groups.
+    bands: BTreeMap<StoragePoolId, u64>,
 }
+
+/// From one round up to more than any device holds.
+const ALL_BANDS: u64 = (1 << 56) - BAND_BYTES_MIN;
 
 /// How many placement groups a pool has: a power of two, for which each chunk is in its group.
 #[derive(Debug)]
@@ -81,13 +89,14 @@ impl Trees {
     pub fn add(&mut self, store: &mut OfflineStore) -> anyhow::Result<()> {
         let groups: Vec<PgId> = store.recovered.pgs.iter().map(|pg| pg.pg).collect();
         for pg in groups {
-            let count = self.pools.entry(pg.pool).or_default();
-            count.see(pg);
+            if !pg.is_local() {
+                self.pools.entry(pg.pool).or_default().see(pg);
+            }
             let Answer::Chunks(chunks) = store.ask(Request::ListChunks { pg })? else { continue };
             for (layer, _) in chunks {
-                count.place(pg, layer);
+                self.place(pg, layer);
                 let tree = self.trees.entry(layer.chunk.vtree).or_default();
-                tree.pool = pg.pool;
+                (tree.pool, tree.first_group) = (pg.pool, pg.first_of_tree());
                 tree.end_bytes = tree.end_bytes.max((layer.chunk.index + 1) * CHUNK_BYTES);
                 tree.layers.insert(layer.snap_seq);
             }
@@ -95,9 +104,24 @@ impl Trees {
         Ok(())
     }
 
-    /// How many placement groups a pool has.
-    pub fn group_count(&self, pool: StoragePoolId) -> Option<u32> {
-        self.pools.get(&pool)?.get()
+    fn place(&mut self, pg: PgId, layer: LayerKey) {
+        let Some(index) = pg.first_of_tree() else { return self.pools.entry(pg.pool).or_default().place(pg, layer) };
+        let fits = |band: &u64| {
+            let layout = Layout::local(PgId { index, ..pg }, layer.chunk.vtree, *band);
+            layout.is_some_and(|layout| layout.group_of(layer.chunk.index) == pg)
+        };
+        let bands = self.bands.entry(pg.pool).or_insert(ALL_BANDS);
+        *bands = (0..u64::BITS).map(|bit| 1 << bit).filter(|band| *bands & band != 0).filter(fits).sum();
+    }
+
+    /// Where the chunks of a tree lie. Without `band_bytes`, a local tree gets the smallest band that fits its pool: with a larger one,
+    /// the chunks of an absent band would be looked for in a group that is here, and read as zeros.
+    pub fn layout(&self, vtree: VtreeId, band_bytes: Option<u64>) -> Option<Layout> {
+        let Tree { pool, first_group, .. } = *self.trees.get(&vtree)?;
+        let Some(index) = first_group else { return Layout::striped(pool, vtree, self.pools.get(&pool)?.get()?) };
+        let possible = *self.bands.get(&pool)?;
+        let band_bytes = band_bytes.unwrap_or(possible.isolate_lowest_one());
+        Layout::local(PgId { pool, index }, vtree, band_bytes).filter(|_| possible & band_bytes != 0)
     }
 }
 

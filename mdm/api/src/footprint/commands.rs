@@ -29,8 +29,15 @@ impl AdminCommand {
         match self {
             // Volumes.
             Self::AddVolume { name, storage_pool, size_bytes, labels }
-            | Self::AddThickVolume { name, storage_pool, size_bytes, labels } => {
-                let kind = if matches!(self, Self::AddThickVolume { .. }) { thick() } else { of(First) };
+            | Self::AddThickVolume { name, storage_pool, size_bytes, labels }
+            | Self::AddLocalVolume { name, storage_pool, size_bytes, labels, .. } => {
+                let kind = if matches!(self, Self::AddThickVolume { .. }) {
+                    thick()
+                } else if matches!(self, Self::AddLocalVolume { .. }) {
+                    of(LocalVolumes).servers(LocalVolumes, "local volumes")
+                } else {
+                    of(First)
+                };
                 let added = kind.new_volume(storage_pool.as_ref(), *size_bytes).adds_metadata();
                 added.names([name]).labels(labels).for_projects()
             }

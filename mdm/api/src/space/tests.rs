@@ -27,7 +27,7 @@ proptest! {
     fn uses_stop_in_the_order_of_the_table(units in units_from(UNITS_IN_ORDER_MIN), primaries in primaries()) {
         for [one, next] in Use::ALL.array_windows() {
             let [first, second] = [one, next].map(|of| of.free_units(units, primaries));
-            let may_be_equal = matches!(one, Use::Growth | Use::UrgentGrowth | Use::Remnant);
+            let may_be_equal = matches!(one, Use::Growth | Use::LocalCopy | Use::UrgentGrowth | Use::Remnant);
             prop_assert!(first > second || may_be_equal && first == second, "{one:?} {first}, {next:?} {second}");
         }
     }
@@ -64,13 +64,13 @@ proptest! {
     #[test]
     fn where_writes_hang_what_frees_space_goes_on_and_nothing_grows(units in units_from(UNITS_IN_ORDER_MIN), primaries in primaries()) {
         let full = with_free(units, reserve(units, primaries, CREDIT_UNITS_MIN));
-        for of in [Use::Growth, Use::UrgentGrowth, Use::Copy, Use::IncompleteCopy, Use::Write] {
+        for of in [Use::Growth, Use::LocalCopy, Use::UrgentGrowth, Use::Copy, Use::IncompleteCopy, Use::Write] {
             prop_assert_eq!(allowance(of, &full, primaries), Err(Shortage::Units), "{:?}", of);
         }
         for of in [Use::NewShards, Use::Remnant, Use::OwnShards, Use::Install, Use::Loan, Use::Repack] {
             prop_assert!(allowance(of, &full, primaries).is_ok_and(|units| units >= CHUNK_UNITS), "{of:?}");
         }
-        prop_assert!(merges_are_urgent(units, full.free_units, primaries));
+        prop_assert!(freeing_is_urgent(units, full.free_units, primaries));
     }
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use mdm_api::config::PgConfig;
 use mdm_api::error::CommandError;
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::DeviceId;
+use mdm_api::layout::within;
 use mdm_api::model::{Device, Volume};
-use mdm_api::placement::{CHUNK_BYTES, pg_index};
+use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::places::{Place, PlacesOf};
 
 use crate::replicated::state::State;
@@ -21,19 +22,20 @@ pub fn places(state: &State, of: &PlacesOf) -> Result<Vec<Place>, CommandError> 
 
 /// Looks up each group once, and not once for each volume and snapshot.
 fn of_device(state: &State, device: &Device) -> Vec<Place> {
-    let Some(pool) = state.storage_pools().get(&device.pool) else { return Vec::new() };
     let configs = state.pgs.naming(device.id).map(|record| &record.config);
     let held: Vec<_> = configs.filter(|config| config.isr.contains(&device.id)).collect();
     let count = |volume: &Volume| {
-        let chunks = chunks_of_groups(volume, pool.pg_count);
-        let chunks_in = |config: &&PgConfig| chunks[config.pg.index as usize];
+        let Some(layout) = state.layout(volume) else { return (0, 0) };
+        let (held, chunks) =
+            (within(&held, &layout.range(), |config| config.pg), layout.chunk_counts(volume.size_bytes));
+        let chunks_in = |config: &&PgConfig| chunks.get(layout.place_of(config.pg)).copied().unwrap_or(0);
         let copied: u64 = held.iter().map(chunks_in).sum();
         let only_here: u64 = held.iter().filter(|config| config.isr.len() == 1).map(chunks_in).sum();
         (copied, only_here)
     };
     // Snapshots lie where their volumes do.
     let mut counted = BTreeMap::new();
-    let volumes = state.volumes().values().filter(|volume| volume.pool == pool.id && !volume.is_removed());
+    let volumes = state.volumes().values().filter(|volume| volume.pool == device.pool && !volume.is_removed());
     let all = volumes.map(|volume| {
         let chunks = counted.entry((volume.vtree, volume.size_bytes)).or_insert_with(|| count(volume));
         place(volume, device.id, *chunks)
@@ -42,10 +44,9 @@ fn of_device(state: &State, device: &Device) -> Vec<Place> {
 }
 
 pub(crate) fn of_volume(state: &State, volume: &Volume) -> Vec<Place> {
-    let Some(pool) = state.storage_pools().get(&volume.pool) else { return Vec::new() };
     let mut parts: BTreeMap<DeviceId, (u64, u64)> = BTreeMap::new();
-    for (index, chunks) in (0..).zip(chunks_of_groups(volume, pool.pg_count)) {
-        let Some(config) = state.pg(PgId { pool: pool.id, index }).filter(|_| chunks > 0) else { continue };
+    for (pg, chunks) in state.layout(volume).into_iter().flat_map(|layout| layout.used_groups(volume.size_bytes)) {
+        let Some(config) = state.pg(pg) else { continue };
         for member in &config.isr {
             let (copied, only_here) = parts.entry(*member).or_default();
             *copied += chunks;
@@ -64,15 +65,6 @@ fn place(volume: &Volume, device: DeviceId, (copied, only_here): (u64, u64)) -> 
         copied_bytes: bytes(copied),
         only_here_bytes: bytes(only_here),
     }
-}
-
-/// How many chunks of the volume each group of its pool has. Each round of chunks uses every group once.
-fn chunks_of_groups(volume: &Volume, pg_count: u32) -> Vec<u64> {
-    let (chunks, count) = (volume.size_bytes.div_ceil(CHUNK_BYTES), u64::from(pg_count));
-    let rounds = chunks / count;
-    let mut all = vec![rounds; pg_count as usize];
-    (rounds * count..chunks).for_each(|chunk| all[pg_index(volume.vtree, chunk, pg_count) as usize] += 1);
-    all
 }
 
 #[cfg(test)]

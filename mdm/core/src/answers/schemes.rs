@@ -43,7 +43,7 @@ impl<'a> SchemeFit<'a> {
         let present = Mix::of(survey, pool);
         let uses = volume_use(state, observed);
         let used = uses.iter().filter_map(|used| Some((state.volumes().get(&used.volume)?, used.tree_bytes)));
-        let excluded = used.filter(|(volume, _)| volume.pool == pool.id && volume.extra.stays_mirrored);
+        let excluded = used.filter(|(volume, _)| volume.pool == pool.id && !volume.may_be_coded());
         let excluded: u64 = BTreeMap::from_iter(excluded.map(|(volume, bytes)| (volume.vtree, bytes))).values().sum();
         let thick = counted_once(survey, pool, |row| {
             open_report(row).map(|report| report.capacity.thick_bytes + report.capacity.reserved_bytes)

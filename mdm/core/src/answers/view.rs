@@ -25,7 +25,7 @@ use crate::observed::Observed;
 use crate::observed::capacity::reserved_bytes;
 use crate::observed::healing::Prospects;
 use crate::observed::nvme::Paths;
-use crate::observed::room::{CopySpace, copy_bytes, needs_target, position_bytes, room};
+use crate::observed::room::{CopySpace, needs_target, position_bytes, room, striped_bytes};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::volume_use::volume_use;
 use crate::replicated::placement::{ONE, PoolTable};
@@ -414,9 +414,9 @@ fn missing(
             }
         }
     }
-    let pool_bytes = copy_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool));
+    let pool_bytes = striped_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool));
     let pg_count = u64::from(pool.pg_count.max(1));
-    let replaced = unsettled.iter().filter(|record| record.replacing.is_some());
+    let replaced = unsettled.iter().filter(|record| record.replacing.is_some() && !record.config.pg.is_local());
     let whole = replaced.filter_map(|record| resyncs.get(&record.config.pg).copied());
     let layer_bytes = crate::observed::pace::layer_bytes(resyncs.values().copied(), whole, pool_bytes / pg_count);
     // Of whole groups: their layers are counted at the end.
@@ -439,7 +439,12 @@ fn missing(
             Some(report) => *chunks += report.chunks_total.saturating_sub(report.chunks_done),
             None => {
                 let moves = usize::from(record.replacing.is_some_and(|r| record.config.learners.contains(&r.to)));
-                *groups += lacks.max(moves) as u64;
+                let (pg, copies) = (record.config.pg, lacks.max(moves) as u64);
+                if pg.is_local() {
+                    *chunks += copies * observed.local.of_group(pg).div_ceil(layer_bytes);
+                } else {
+                    *groups += copies;
+                }
             }
         }
     }

@@ -5,7 +5,7 @@ use mdm_api::command::DaemonCommand;
 use mdm_api::footprint::Use;
 use mdm_api::model::{StoragePool, Volume};
 
-use crate::observed::room::{counted_once, packed_shards, room_beside_thin};
+use crate::observed::room::{counted_once, packed_shards, room_beside_thin, striped_part};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::trash::trash_bytes;
 use crate::observed::volume_use::head_bytes;
@@ -63,9 +63,9 @@ fn plain_bytes(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &S
     let cold = cold + survey.in_pool(pool.id).map(Row::coded_bytes).sum::<u64>();
     let own = head_bytes(state, observed, volume).saturating_sub(cold) / u64::from(pool.copies);
     // The figures of volumes are older than those of devices.
-    let all = counted_once(survey, pool, |row| {
+    let all = striped_part(survey, pool, |row| {
         let report = crate::observed::room::open_report(row)?;
-        Some(report.used_bytes.saturating_sub(report.freed_bytes + report.capacity.packed.bytes + row.shard_bytes()))
+        Some(report.used_bytes.saturating_sub(report.freed_bytes + report.capacity.packed.bytes))
     });
     own.min(all).min(volume.size_bytes)
 }

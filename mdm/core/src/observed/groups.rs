@@ -1,9 +1,11 @@
 //! Which placement groups nobody serves, and up to which revision the others enforce fences.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::ids::PgId;
+use mdm_api::model::Volume;
 
 use crate::observed::Observed;
 use crate::replicated::state::{PgRecord, State};
@@ -17,11 +19,20 @@ pub(crate) fn unserved(state: &State, observed: &Observed, now: Nanos) -> BTreeS
     unled.filter(|pg| observed.unavailable_ms(*pg, now) >= TAKEOVER_MS).collect()
 }
 
-/// Up to which revision all fences hold in all groups of the pool.
-pub(crate) fn pool_through(state: &State, observed: &Observed, pool: StoragePoolId) -> Revision {
-    let deciding = state.pgs.last_appointed(pool).map(|(record, _)| record).chain(state.pgs.unled_in(pool));
+/// Up to which revision all fences hold in all groups of a volume. It looks at the groups of each pool or local tree once.
+#[derive(Default)]
+pub(crate) struct Fenced(BTreeMap<PgId, Revision>);
+
+impl Fenced {
+    pub(crate) fn through(&mut self, state: &State, observed: &Observed, volume: &Volume) -> Revision {
+        let range = state.range_of(volume);
+        *self.0.entry(range.start).or_insert_with(|| range_through(state, observed, range))
+    }
+}
+
+fn range_through(state: &State, observed: &Observed, range: Range<PgId>) -> Revision {
     let mut through = Revision(u64::MAX);
-    for record in deciding {
+    for record in state.pgs.deciding(range.clone()) {
         through = through.min(pg_through(state, observed, record));
         if through == Revision(0) {
             break;
@@ -29,7 +40,11 @@ pub(crate) fn pool_through(state: &State, observed: &Observed, pool: StoragePool
     }
     #[cfg(test)]
     assert_eq!(
-        state.pgs_of(pool).map(|record| pg_through(state, observed, record)).fold(Revision(u64::MAX), Revision::min),
+        state
+            .pgs
+            .within(range)
+            .map(|record| pg_through(state, observed, record))
+            .fold(Revision(u64::MAX), Revision::min),
         through
     );
     through

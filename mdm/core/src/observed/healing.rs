@@ -143,7 +143,9 @@ impl<'a> Working<'a> {
         // What fits grows like the servers, if all of them grow alike.
         let bytes = (self.units.weight() * u128::from(missing)).div_ceil(u128::from(loss.fits.max(1)));
         // A device holds whole groups, so each new one may leave the space of a group unused.
-        let bytes = bytes + self.units.0.len() as u128 * u128::from(data / u64::from(self.pool.pg_count.max(1)));
+        let (largest, _) = self.survey.local(self.pool.id).largest;
+        let group_bytes = largest.max(data / u64::from(self.pool.pg_count.max(1)));
+        let bytes = bytes + self.units.0.len() as u128 * u128::from(group_bytes);
         Healing::NeedsBytes(u64::try_from(bytes).unwrap_or(u64::MAX))
     }
 }

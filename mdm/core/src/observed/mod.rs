@@ -23,6 +23,7 @@ mod journals;
 pub(crate) mod kept;
 pub mod latencies;
 mod links;
+pub(crate) mod local;
 pub(crate) mod nvme;
 mod opening;
 pub(crate) mod pace;
@@ -61,6 +62,7 @@ use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
 use crate::observed::hosts::Hosts;
 use crate::observed::latencies::Latencies;
+use crate::observed::local::LocalBytes;
 use crate::observed::pace::Paces;
 use crate::observed::renewals::Renewals;
 use crate::observed::replicators::Replicators;
@@ -180,6 +182,8 @@ pub struct Observed {
     growth: Growth,
     /// What layers of volumes take on each device.
     layers: Layers,
+    /// What local groups take.
+    pub(crate) local: LocalBytes,
     /// What dropping and merging them would free.
     pub(crate) gains: Gains,
     /// The registered processes, and since when they are known here as such.
@@ -245,6 +249,7 @@ impl Observed {
         if let Some(report) = heartbeat.extra.gains.take() {
             self.gains.note(heartbeat.sds, heartbeat.incarnation, *report);
         }
+        self.local.note(std::mem::take(&mut heartbeat.extra.local_groups));
         heartbeat.tails.sort_by_key(|report| (report.pg, report.device));
         if let Some(told) = heartbeat.layers.take() {
             self.layers.note(heartbeat.sds, &told);
@@ -330,6 +335,7 @@ impl Observed {
             self.hosts.forget_removed(state);
         }
         self.check_flapping(state, now);
+        self.local.observe(state, now);
     }
 
     fn note_processes(&mut self, state: &State, now: Nanos) {

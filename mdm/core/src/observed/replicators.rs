@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::command::AdminCommand;
-use mdm_api::epoch::{Nanos, Revision};
+use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{PeerId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::replication::{
@@ -12,7 +12,7 @@ use mdm_api::replication::{
 };
 use mdm_api::task::TaskVolume;
 
-use crate::observed::groups::pool_through;
+use crate::observed::groups::Fenced;
 use crate::observed::room::room;
 use crate::observed::survey::Survey;
 use crate::replicated::replication::plan::transfer_volumes;
@@ -128,10 +128,9 @@ impl Replicators {
 
     /// The answer to a report of this process.
     pub fn briefing(state: &State, observed: &Observed, runner: (SdcId, u64), time_s: u64) -> Briefing {
-        let mut through: BTreeMap<StoragePoolId, Revision> = BTreeMap::new();
+        let mut fenced = Fenced::default();
         let mut is_stored = |group: &Group| {
-            let mut through = |pool| *through.entry(pool).or_insert_with(|| pool_through(state, observed, pool));
-            state.member_volumes(group).all(|volume| through(volume.pool) >= group.version)
+            state.member_volumes(group).all(|volume| fenced.through(state, observed, volume) >= group.version)
         };
         let peer = |peer: &Peer| {
             let groups = || state.groups().values().filter(|group| group.peer == peer.id);

@@ -1,10 +1,12 @@
 //! How much data a storage pool holds and can still take, with all its copies. Alerts, tables, refusals and metrics share one
 //! calculation, [`holds`], with the limits that the data servers enforce.
 //!
-//! Consecutive chunks fall on different groups, so all groups of a pool have about as much data. A device fills up by the number of
-//! groups that it has a copy of, and writes begin to hang when the first device is full.
+//! Consecutive chunks fall on different groups, so all striped groups of a pool have about as much data. A device fills up by the number
+//! of them that it has a copy of, and writes begin to hang when the first device is full. Local groups count by their own bytes, and move
+//! away from a device that fills up.
 
 mod copying;
+mod levels;
 mod shards;
 
 use mdm_api::command::PoolRoom;
@@ -19,6 +21,7 @@ use crate::replicated::placement::{Slot, Units, slots_in};
 use crate::replicated::state::State;
 
 pub(crate) use copying::{CopySpace, needs_target};
+pub(crate) use levels::{Levels, POINT};
 pub(crate) use shards::{
     Mix, coded_bytes, coding_figures, growth_if_mirrored, holds_mix, packed_shards, position_bytes, saved_by_coding,
     with_copies,
@@ -30,6 +33,8 @@ const SHARED_PERCENT: u64 = 95;
 const MIRRORED_PERCENT: u64 = 99;
 /// The least margin, for small pools: a group may hold whole chunks more than the average.
 const MARGIN_BYTES_MIN: u64 = 3 * CHUNK_BYTES;
+/// The part of a pool that may stay unused because local groups move only as a whole, and only to a much emptier device.
+const LOCAL_UNUSED_PERCENT: u64 = 3;
 /// Steps in the search for the largest groups that can be placed. Each halves the error.
 const SEARCH_STEPS: u32 = 10;
 
@@ -93,27 +98,35 @@ fn usable_bytes(devices: &[Slot], pool: &StoragePool, limit: Use) -> impl Iterat
 
 /// What a pool can hold at present, and what it can still take.
 pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
-    room_with(survey, pool, used_bytes)
+    room_with(survey, pool, used_bytes, |row| row.local_bytes())
 }
 
-/// The same if there were no thick volumes.
+/// The same if there were no thick volumes. A reservation cannot wait for local groups to move away.
 pub(crate) fn room_beside_thin(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
-    room_with(survey, pool, |row| {
+    let thin_bytes = |row: &Row<'_>| {
         let capacity = open_report(row)?.capacity;
         Some(used_bytes(row)?.saturating_sub(capacity.thick_bytes + capacity.reserved_bytes))
-    })
+    };
+    room_with(survey, pool, thin_bytes, |_| 0)
 }
 
-fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -> Option<u64>) -> PoolRoom {
+/// `movable_bytes`: the part of `used_bytes` that makes way for new data.
+fn room_with(
+    survey: &Survey<'_>,
+    pool: &StoragePool,
+    used_bytes: impl Fn(&Row<'_>) -> Option<u64>,
+    movable_bytes: impl Fn(&Row<'_>) -> u64,
+) -> PoolRoom {
     let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0);
     let devices = holding.clone().count() as u64;
     // An unavailable device that holds no copies has been replaced, and does not count.
     let counted = survey.in_pool(pool.id).filter(|row| devices == 0 || row.copies > 0 || row.is_fit);
     let spread = holds(&counted.filter_map(|row| row.slot).collect::<Vec<_>>(), pool, Use::Write);
     let usable = |row: &Row<'_>| Use::Write.used_bytes(row.device.size_bytes, row.copies.min(devices));
-    // So much data can all groups together have until this device has so many bytes.
+    let holding = holding.filter(|row| row.striped.all > 0);
+    // So much data can all striped groups together have until this device has so many bytes.
     let of_all = |row: &Row<'_>, bytes: u64| {
-        u64::try_from(u128::from(bytes) * u128::from(pool.pg_count) / u128::from(row.copies)).unwrap_or(u64::MAX)
+        u64::try_from(u128::from(bytes) * u128::from(pool.pg_count) / u128::from(row.striped.all)).unwrap_or(u64::MAX)
     };
     // Devices that were just added get their share of the groups by and by; until then the others may fill up.
     let sizes = holding.clone().map(|row| of_all(row, usable(row)));
@@ -125,14 +138,16 @@ fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -
     };
     // Writes do not wait for a device that is offline, however full it was.
     let free = holding.filter(|row| row.is_fit).filter_map(|row| {
-        let free = usable(row).saturating_sub(used_bytes(row)?);
+        let free = usable(row).saturating_sub(used_bytes(row)?.saturating_sub(movable_bytes(row)));
         // New data is mirrored first and encoded later. A small server may get more of the shards than of the copies.
         Some(of_all(row, free).min(shards::data_until_filled(survey, pool, row, free).unwrap_or(u64::MAX)))
     });
     let free = free.min();
-    let of_copies = counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())));
-    let used = of_copies.saturating_add(shards::as_data(survey, pool));
-    let free_bytes = capacity_bytes.saturating_sub(used).min(free.unwrap_or(capacity_bytes));
+    let local = survey.local(pool.id).bytes;
+    let used =
+        striped_part(survey, pool, &used_bytes).saturating_add(local).saturating_add(shards::as_data(survey, pool));
+    let unused = local.min(capacity_bytes / 100 * LOCAL_UNUSED_PERCENT);
+    let free_bytes = capacity_bytes.saturating_sub(used.saturating_add(unused)).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }
 
@@ -144,19 +159,43 @@ pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
 /// The data that would take as large a part of the space as the records of copies and shards take of the chunk tables. Tables grow with
 /// their devices, and have the same limits.
 pub(crate) fn table_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
-    counted_once(survey, pool, |row| Some(row.device.size_bytes / 100 * open_report(row)?.places_percent.min(100)))
+    let table = |row: &Row<'_>| Some(row.device.size_bytes / 100 * open_report(row)?.places_percent.min(100));
+    // Local groups are taken to have as many records for their bytes as the rest of their device.
+    let of_local =
+        |row: &Row<'_>| Some(scaled(table(row)?, row.local_bytes(), used_bytes(row)?.max(row.local_bytes())));
+    let working = || survey.in_pool(pool.id).filter(|row| row.is_fit);
+    let (records, bytes) = (working().filter_map(of_local).sum(), working().map(Row::local_bytes).sum());
+    let striped = counted_once(survey, pool, |row| Some(table(row)? - of_local(row)?));
+    striped.saturating_add(scaled(survey.local(pool.id).bytes, records, bytes))
+}
+
+/// `value` times `by`, divided by `of`. 0 if `of` is.
+fn scaled(value: u64, by: u64, of: u64) -> u64 {
+    u64::try_from((u128::from(value) * u128::from(by)).checked_div(of.into()).unwrap_or(0)).unwrap_or(u64::MAX)
 }
 
 /// The same as [`data_bytes`] without shards.
 pub(crate) fn copy_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
-    counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())))
+    striped_bytes(survey, pool).saturating_add(survey.local(pool.id).bytes)
 }
 
-/// A figure that each device reports of its copies, for one copy of all groups.
+/// The same without local groups.
+pub(crate) fn striped_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    striped_part(survey, pool, used_bytes)
+}
+
+/// The part of a figure of whole devices that their striped copies take, counted once.
+pub(crate) fn striped_part(survey: &Survey<'_>, pool: &StoragePool, bytes: impl Fn(&Row<'_>) -> Option<u64>) -> u64 {
+    counted_once(survey, pool, |row| {
+        Some(bytes(row)?.saturating_sub(row.shard_bytes().saturating_add(row.local_bytes())))
+    })
+}
+
+/// A figure that each device reports of its striped copies, for one copy of all striped groups.
 pub(crate) fn counted_once(survey: &Survey<'_>, pool: &StoragePool, bytes: impl Fn(&Row<'_>) -> Option<u64>) -> u64 {
     let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
-        let holding = survey.in_pool(pool.id).filter(|row| row.copies > row.new_copies && is_meant(row));
-        let known = holding.filter_map(|row| Some((row.copies - row.new_copies + row.kept, bytes(row)?)));
+        let holding = survey.in_pool(pool.id).filter(|row| row.striped.all > row.striped.new && is_meant(row));
+        let known = holding.filter_map(|row| Some((row.striped.all - row.striped.new + row.striped.kept, bytes(row)?)));
         let (copies, bytes) =
             known.fold((0_u64, 0_u128), |(copies, bytes), (own, used)| (copies + own, bytes + u128::from(used)));
         (bytes * u128::from(pool.pg_count)).checked_div(copies.into())

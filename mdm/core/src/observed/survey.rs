@@ -10,6 +10,7 @@ use mdm_api::ids::{DeviceId, StoragePoolId};
 use mdm_api::model::{Device, Sds};
 
 use crate::observed::Observed;
+use crate::observed::local::{LocalBytes, LocalSum};
 use crate::replicated::placement::Slot;
 use crate::replicated::state::{Brief, Positions, State, is_fit};
 
@@ -26,19 +27,33 @@ pub(crate) struct Row<'a> {
     pub(crate) is_fit: bool,
     /// How many groups it has a copy of, or is getting one.
     pub(crate) copies: u64,
-    /// The same without the copies that are being moved away.
+    /// The striped ones among them that are not being moved away.
     pub(crate) load: u64,
     /// Those of `copies` that were never complete.
     pub(crate) new_copies: u64,
     /// Copies of groups that it has left.
     pub(crate) kept: u64,
+    /// Of these three counts, the part of the striped groups.
+    pub(crate) striped: Copies,
     /// Its places in the rows of groups.
     pub(crate) positions: Positions,
     /// `None` if it has nothing to report about erasure coding.
     pub(crate) coding: Option<&'a CodingReport>,
 }
 
+/// See [`Row::striped`].
+#[derive(Clone, Copy)]
+pub(crate) struct Copies {
+    pub(crate) all: u64,
+    pub(crate) new: u64,
+    pub(crate) kept: u64,
+}
+
 impl<'a> Row<'a> {
+    pub(crate) fn local_bytes(&self) -> u64 {
+        self.report.map_or(0, |report| report.local_bytes)
+    }
+
     pub(crate) fn shard_bytes(&self) -> u64 {
         self.coding.map_or(0, |report| report.shard_bytes)
     }
@@ -58,6 +73,7 @@ pub(crate) struct Survey<'a> {
     /// Places in `all`.
     by_pool: BTreeMap<StoragePoolId, Vec<usize>>,
     state: &'a State,
+    local: Option<&'a LocalBytes>,
 }
 
 impl<'a> Survey<'a> {
@@ -69,6 +85,7 @@ impl<'a> Survey<'a> {
             }
             last?.1?.heartbeat.devices.iter().find(|report| report.device == device.id)
         });
+        survey.local = Some(&observed.local);
         for (sds, last) in observed.heartbeat_records() {
             for (device, report) in &last.heartbeat.extra.coding {
                 let place = survey.all.binary_search_by_key(device, |row| row.id).ok();
@@ -82,13 +99,20 @@ impl<'a> Survey<'a> {
 
     /// `report` is asked for each device in turn.
     pub(crate) fn with(state: &'a State, mut report: impl FnMut(&Brief) -> Option<&'a DeviceReport>) -> Self {
-        let mut survey = Self { all: Vec::with_capacity(state.devices().len()), by_pool: BTreeMap::new(), state };
+        let mut survey =
+            Self { all: Vec::with_capacity(state.devices().len()), by_pool: BTreeMap::new(), state, local: None };
         let mut holdings = state.pgs.holdings().iter().peekable();
         for (device, (brief, sds)) in state.devices().values().zip(state.devices_with_servers()) {
             while holdings.next_if(|(id, _)| **id < brief.id).is_some() {}
             let held = holdings.next_if(|(id, _)| **id == brief.id);
             let (copies, load) = held.map_or((0, 0), |(_, held)| (held.groups.len() as u64, held.load()));
             let new_copies = held.map_or(0, |(_, held)| held.new_copies());
+            let kept = state.pgs.kept_count(brief.id);
+            let striped = Copies {
+                all: copies - held.map_or(0, |(_, held)| held.local()),
+                new: new_copies - held.map_or(0, |(_, held)| held.new_local()),
+                kept: kept - state.pgs.kept_local(brief.id, brief.pool).count() as u64,
+            };
             let (slot, is_fit) = (Slot::of(brief, sds), is_fit(brief, sds));
             survey.by_pool.entry(brief.pool).or_default().push(survey.all.len());
             survey.all.push(Row {
@@ -101,7 +125,8 @@ impl<'a> Survey<'a> {
                 copies,
                 load,
                 new_copies,
-                kept: state.pgs.kept_count(brief.id),
+                kept,
+                striped,
                 positions: state.pgs.shards().positions_on(brief.id),
                 coding: None,
             });
@@ -117,6 +142,15 @@ impl<'a> Survey<'a> {
     /// The devices of a pool, in order of ids.
     pub(crate) fn in_pool(&self, pool: StoragePoolId) -> impl Iterator<Item = &Row<'a>> + Clone {
         self.by_pool.get(&pool).map_or(&[][..], Vec::as_slice).iter().map(|place| &self.all[*place])
+    }
+
+    pub(crate) fn state(&self) -> &'a State {
+        self.state
+    }
+
+    /// What the local groups of a pool take.
+    pub(crate) fn local(&self, pool: StoragePoolId) -> LocalSum {
+        self.local.map(|local| local.of_pool(pool)).unwrap_or_default()
     }
 
     /// The fault units that the rows of a pool need. 0 if it has no rows.

@@ -6,6 +6,7 @@ use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
+use mdm_api::ids::VolumeId;
 use mdm_api::release::DaemonVersion;
 
 use crate::replicated::state::State;
@@ -54,7 +55,19 @@ impl Versions {
             let message = "This system has erasure coding, which this data server does not know";
             return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.5.0 or later"));
         }
+        if self.lacks(server, Feature::LocalVolumes) && state.pools.values().any(|pool| pool.local.is_some()) {
+            let message = "This system has had local volumes, which this data server does not know";
+            return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.6.0 or later"));
+        }
         Ok(())
+    }
+
+    /// Refuses a client or a target that would look for the chunks of a volume in the wrong groups.
+    pub fn admit_user(&self, state: &State, daemon: PeerRole, volume: VolumeId) -> Result<(), CommandError> {
+        let local = state.volumes.get(&volume).filter(|volume| volume.first_group.is_some());
+        let Some(volume) = local.filter(|_| self.lacks(daemon, Feature::LocalVolumes)) else { return Ok(()) };
+        let message = format!("Volume '{}' is local, and this host runs a release without local volumes", volume.name);
+        Err(CommandError::new(ErrorCode::WrongState, message, "upgrade the host to 0.6.0 or later"))
     }
 
     /// True if the daemon is known to run a release without the feature.

@@ -26,7 +26,7 @@ pub struct FirstTable {
 pub fn awaited_by(state: &State, command: &AdminCommand) -> Option<StoragePoolId> {
     let storage_pool = command.footprint().new_volume?;
     let pool = state.find_pool_or_only(storage_pool, |_| true).ok()?;
-    let lacking = (pool.pg_count as usize).saturating_sub(state.pgs.count_in(pool.id));
+    let lacking = (pool.pg_count as usize).saturating_sub(state.pgs.striped_count(pool.id));
     (pool.pg_count as usize > PART_GROUPS && lacking > 0).then_some(pool.id)
 }
 
@@ -40,7 +40,8 @@ impl FirstTable {
 
     /// To be asked once the part before has been applied. `None`: the table is complete, or that part was skipped.
     pub fn next_part(&mut self, state: &State) -> Option<Command> {
-        let first = u32::try_from(self.proposed).ok().filter(|_| state.pgs.count_in(self.pool) == self.proposed)?;
+        let first =
+            u32::try_from(self.proposed).ok().filter(|_| state.pgs.striped_count(self.pool) == self.proposed)?;
         let members: Vec<_> = self.planner.by_ref().take(PART_GROUPS).collect();
         self.proposed += members.len();
         (!members.is_empty()).then_some(Command::Leader(LeaderCommand::AddGroups { pool: self.pool, first, members }))

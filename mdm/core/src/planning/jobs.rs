@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mdm_api::backup_set::BackupSet;
 use mdm_api::calendar::Calendar;
 use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{SdcId, StoragePoolId, VolumeId};
+use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::job::{BACKUP_UNFINISHED_LABEL, BACKUP_UNSYNCED_LABEL, is_url};
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 use mdm_api::mutants::{self, Mutant};
@@ -17,7 +17,7 @@ use mdm_api::task::{BackupTask, BackupTaskExtra, TaskVolume, VolumeCopy, Work};
 
 use crate::State;
 use crate::observed::Observed;
-use crate::observed::groups::pool_through;
+use crate::observed::groups::Fenced;
 use crate::observed::runners::{Next, Runners};
 use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, RestoreStage, Runner, SnapshotUse};
 use crate::replicated::names::{client_name, named};
@@ -60,9 +60,9 @@ impl<'a> Planner<'a> {
         work.map(Box::new).map_or_else(|next| next, Next::Run)
     }
 
-    /// True if all primaries of the pool answer, so that a snapshot there would soon be complete.
-    pub(crate) fn is_responsive(&self, pool: StoragePoolId) -> bool {
-        pool_through(self.state, self.observed, pool) > Revision(0)
+    /// True if all primaries of the volume answer, so that a snapshot of it would soon be complete.
+    pub(crate) fn is_responsive(&self, fenced: &mut Fenced, volume: &Volume) -> bool {
+        fenced.through(self.state, self.observed, volume) > Revision(0)
     }
 
     /// A backup takes no runner's time until its snapshot is complete. The snapshots of a set are taken again together (I64).
@@ -73,7 +73,10 @@ impl<'a> Planner<'a> {
             return taken;
         }
         let is_ready = |job: &Job| {
-            self.state.volumes.get(&job.volume).is_none_or(|own| own.cut.is_none() && self.is_responsive(own.pool))
+            self.state
+                .volumes
+                .get(&job.volume)
+                .is_none_or(|own| own.cut.is_none() && self.is_responsive(&mut Fenced::default(), own))
         };
         if !is_ready(job) && job.policy.is_some() && self.runners.stalled(job, self.now).is_some() {
             // The rest of its set then goes on.

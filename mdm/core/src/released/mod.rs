@@ -19,6 +19,7 @@ mod gains;
 mod hardware;
 mod jobs;
 mod journals;
+mod local_volumes;
 mod messages;
 mod nvme;
 mod opening;

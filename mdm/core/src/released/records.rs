@@ -27,7 +27,7 @@ pub(super) fn text(text: &str) -> String {
 }
 
 pub(super) fn system() -> System {
-    System { id: SystemId(0x0102_0304_0506_0708), name: text("system"), rescue_notes: None }
+    System { id: SystemId(0x0102_0304_0506_0708), name: text("system"), rescue_notes: None, takes_batches: false }
 }
 
 pub(super) fn mdm() -> Mdm {
@@ -71,6 +71,7 @@ pub(super) fn pool() -> StoragePool {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        local: None,
         extra: Default::default(),
     }
 }
@@ -158,6 +159,7 @@ pub(super) fn volume() -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        first_group: None,
         extra: Default::default(),
     }
 }

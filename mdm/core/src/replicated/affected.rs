@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::ids::DeviceId;
 use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::layout::Layout;
 use mdm_api::model::{StoragePool, Volume};
-use mdm_api::placement::{CHUNK_BYTES, pg_index};
 
 use crate::replicated::state::State;
 
@@ -22,10 +22,7 @@ pub(crate) fn volumes_in<'a>(state: &'a State, groups: &'a BTreeSet<PgId>) -> im
 }
 
 pub(crate) fn has_part_in(volume: &Volume, pool: &StoragePool, groups: &BTreeSet<PgId>) -> bool {
-    // As many chunks as there are groups visit every group once.
-    let chunks = volume.size_bytes.div_ceil(CHUNK_BYTES);
-    let lies_in = |chunk| PgId { pool: pool.id, index: pg_index(volume.vtree, chunk, pool.pg_count) };
-    chunks >= u64::from(pool.pg_count) || (0..chunks).any(|chunk| groups.contains(&lies_in(chunk)))
+    Layout::of(pool, volume).is_none_or(|layout| layout.uses_any(volume.size_bytes, groups))
 }
 
 /// The devices that a command removes, by force or not.
@@ -44,6 +41,8 @@ pub(crate) fn devices_removed(state: &State, command: &Admin, by_force: bool) ->
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::placement::pg_index;
+
     use super::*;
     use crate::testing::{GIB, World};
 

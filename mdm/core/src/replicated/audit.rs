@@ -273,6 +273,9 @@ impl Subject<'_> {
             Admin::AddThickVolume { name, size_bytes, .. } => {
                 (vec![object("volume", 0, name)], format!("{size_bytes} bytes, thick"))
             }
+            Admin::AddLocalVolume { name, size_bytes, .. } => {
+                (vec![object("volume", 0, name)], format!("{size_bytes} bytes, local"))
+            }
             Admin::SetThick { volume, is_thick } => {
                 (vec![self.volume(volume)], if *is_thick { "thick" } else { "thin" }.to_owned())
             }

@@ -20,6 +20,10 @@ pub const FAULT_SETS_MAX: usize = 1024;
 pub const STORAGE_POOLS_MAX: usize = 1024;
 /// Placement groups of the system: about 64 MiB of table.
 pub const PGS_MAX: u64 = 262_144;
+/// Local groups of a pool. A volume that grows may pass this limit and the next one.
+pub const LOCAL_GROUPS_MAX: usize = 65_536;
+/// Copies of local groups for each fault unit of a pool. The pause of a failover grows with them.
+pub const LOCAL_COPIES_MAX: usize = 8192;
 /// Data servers: what `bench managers` has measured.
 pub const SDS_MAX: usize = 1024;
 /// Devices of one data server: ScaleIO's limit.

@@ -10,6 +10,7 @@ use mdm_api::command::DaemonCommand;
 use mdm_api::control::JoinRole;
 use mdm_api::feature::Feature;
 use mdm_api::invite::Invited;
+use mdm_api::map::MapKey;
 use mdm_api::task::TaskEvent;
 
 use crate::replicated::command::{Command, LeaderCommand, NewToken, PgUpdate, PgUpdateKind};
@@ -144,6 +145,11 @@ impl State {
         if is_new(Feature::ExpiringDockerTokens) {
             self.put_docker_accounts_on_probation(at_s);
         }
+        let takes_batches = self.follows(Feature::BatchedChanges);
+        if let Some(record) = self.system.as_mut().filter(|record| takes_batches && !record.system.takes_batches) {
+            record.system.takes_batches = true;
+            self.touch(MapKey::System);
+        }
     }
 }
 
@@ -164,6 +170,7 @@ fn of_daemon(command: &DaemonCommand) -> u16 {
     match command {
         ChangePg(change) if change.kind.is_about_kept_copies() => KEPT_COPIES,
         ChangePg(change) if change.kind.is_about_shards() => Feature::ErasureCoding.log_rules(),
+        ChangePgs(_) => Feature::BatchedChanges.log_rules(),
         Replicator { .. } => REPLICATION,
         Target { .. } => NVME,
         ReportTask { event: TaskEvent::Verified, .. } => Feature::Calendars.log_rules(),

@@ -111,6 +111,7 @@ fn volume_record(size_bytes: u64) -> Volume_ {
         content_root: None,
         replica: None,
         is_thick: false,
+        first_group: None,
         extra: Default::default(),
     }
 }
@@ -195,6 +196,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        local: None,
         extra: Default::default(),
     })];
     objects.extend((0..PG_COUNT).map(|index| {

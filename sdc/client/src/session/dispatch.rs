@@ -88,7 +88,7 @@ impl Session {
                 return;
             }
         }
-        let pg = PgId { pool: self.geometry.pool, index: piece.group };
+        let pg = PgId { pool: self.geometry.layout.pool(), index: piece.group };
         if group.routed_by != Some(step.map.revision()) {
             group.find_route(step.map, pg);
         }
@@ -140,9 +140,9 @@ impl Session {
         let request = ClientRequest {
             tag,
             handle,
-            pg: PgId { pool: self.geometry.pool, index: piece.group },
+            pg: PgId { pool: self.geometry.layout.pool(), index: piece.group },
             epoch: group.route.map(|route| route.epoch).unwrap_or_default(),
-            chunk: ChunkId { vtree: self.geometry.vtree, index: piece.chunk },
+            chunk: ChunkId { vtree: self.geometry.layout.vtree(), index: piece.chunk },
             snap_seq: self.snap_seq,
             operation: piece.operation(group.oldest_unacked()),
         };
@@ -285,7 +285,7 @@ impl Session {
 
     /// As `follow_groups`, for one.
     pub(super) fn follow_group(&mut self, step: &Step<'_>, index: u32) {
-        let pg = PgId { pool: self.geometry.pool, index };
+        let pg = PgId { pool: self.geometry.layout.pool(), index };
         let Some(group) = self.groups.get_mut(&index) else { return };
         let old = group.route;
         group.find_route(step.map, pg);

@@ -248,7 +248,7 @@ impl Session {
 
     /// The pool that keeps the volume, by the newest map.
     pub fn pool(&self) -> StoragePoolId {
-        self.geometry.pool
+        self.geometry.layout.pool()
     }
 
     /// The volume's size, by the newest map.
@@ -326,7 +326,7 @@ impl Session {
         self.payload_bytes += request.payload_bytes();
         let mut operation = Operation::new(request, deadline);
         if matches!(operation.request, IoRequest::Changed { .. }) {
-            operation.cover_all_groups(self.geometry.pg_count, self.geometry.size_bytes);
+            operation.cover_all_groups(&self.geometry);
         }
         if operation.request.changes() {
             self.plan_tail(id, &mut operation);

@@ -84,12 +84,12 @@ impl Operation {
         }
     }
 
-    /// Makes a request for changes ask every group once: each round of `pg_count` chunks has one chunk in each.
-    pub fn cover_all_groups(&mut self, pg_count: u32, size_bytes: u64) {
-        let (groups, chunks) = (u64::from(pg_count), size_bytes.div_ceil(CHUNK_BYTES));
+    /// Makes a request for changes ask each group of its band once: each round of chunks has one chunk in each.
+    pub fn cover_all_groups(&mut self, geometry: &Geometry) {
+        let (groups, chunks) = (geometry.layout.round_chunks(), geometry.size_bytes.div_ceil(CHUNK_BYTES));
         let first = self.next / CHUNK_BYTES / groups * groups;
         let rounds = (CHANGED_WINDOW_CHUNKS / groups).clamp(1, CHANGED_CHUNKS_MAX);
-        self.window_end = chunks.min(first + rounds * groups);
+        self.window_end = chunks.min(geometry.layout.window_end(first, rounds));
         (self.next, self.end) = (first * CHUNK_BYTES, chunks.min(first + groups) * CHUNK_BYTES);
         self.outcomes.resize_with(part_count(self.next, self.end) as usize, Outcome::default);
     }

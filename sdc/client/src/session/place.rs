@@ -7,7 +7,7 @@ use crate::route::Geometry;
 impl Session {
     /// True if the volume is not where it was.
     pub(super) fn is_elsewhere(&self, new: &Geometry) -> bool {
-        (new.pool, new.vtree) != (self.geometry.pool, self.geometry.vtree)
+        new.layout != self.geometry.layout
     }
 
     /// Switches to the new location. Returns false if a request is in flight, since the copy may or may not include it. The
@@ -16,10 +16,10 @@ impl Session {
         if self.pieces.iter().next().is_some() {
             return false;
         }
-        if new.pool != self.geometry.pool {
+        if new.layout.pool() != self.geometry.layout.pool() {
             // Its groups remember the numbers of this session, and it may come back (I16).
-            let groups = self.left.remove(&new.pool).unwrap_or_default();
-            self.left.insert(self.geometry.pool, std::mem::replace(&mut self.groups, groups));
+            let groups = self.left.remove(&new.layout.pool()).unwrap_or_default();
+            self.left.insert(self.geometry.layout.pool(), std::mem::replace(&mut self.groups, groups));
             // A ticket names the pool.
             step.out.push(Action::RenewCredential);
         }

@@ -96,7 +96,7 @@ impl Session {
         self.stats.wrong_primary += 1;
         let Some(piece) = self.pieces.get(slot) else { return };
         let index = piece.group;
-        let pg = PgId { pool: self.geometry.pool, index };
+        let pg = PgId { pool: self.geometry.layout.pool(), index };
         let group = self.groups.entry(index).or_default();
         let known = newest(step.map, pg, group.redirected.as_ref()).map(|config| config.epoch);
         self.back_off(step, slot);

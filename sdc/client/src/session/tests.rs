@@ -243,7 +243,12 @@ fn a_session_forgets_a_snapshot_that_was_lost_in_a_rescue() {
         rescued_at: mdm_api::epoch::Revision(1 << 30),
         ..mdm_api::recollection::RescueNotes::default()
     };
-    let system = mdm_api::model::System { id: Default::default(), name: String::new(), rescue_notes: Some(notes) };
+    let system = mdm_api::model::System {
+        id: Default::default(),
+        name: String::new(),
+        rescue_notes: Some(notes),
+        takes_batches: false,
+    };
     world.change_map(vec![mdm_api::map::MapObject::System(system), volume(SIZE, SnapSeq(0))]);
     world.write(0, CELL);
     world.run_all();

@@ -3,7 +3,7 @@
 //! In the other chunks it takes effect when the primary reads its answer, since the blocks are zeros at that moment
 //! (P2). The primary cannot leave the entry out by itself: a late duplicate could then erase a newer write (I16).
 //!
-//! Each round of `pg_count` chunks has one chunk in each group. So a long trim asks each group about many rounds.
+//! Each round of chunks has one chunk in each group of its band. So a long trim asks each group about many rounds.
 //!
 //! Always true:
 //! - A trim asks after the session's earlier changes of its bytes were answered. Later ones wait for all of it.
@@ -14,6 +14,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use mdm_api::layout::Layout;
 use mdm_api::placement::CHUNK_BYTES;
 use sds_api::block::BlockRange;
 use sds_api::blockmap::BlockMap;
@@ -83,19 +84,18 @@ impl Trim {
 
     fn next_question(&mut self, geometry: &Geometry) -> Option<(u64, Work)> {
         if self.unasked.is_empty() {
-            self.begin_window(u64::from(geometry.pg_count));
+            self.begin_window(&geometry.layout);
         }
         let chunk = self.unasked.next()?;
         Some((chunk, Work::Find { end: self.window_end.unwrap_or(chunk + 1), is_list: false }))
     }
 
     /// A window that begins within a round ends with it, because the rest of that round lacks some groups.
-    fn begin_window(&mut self, groups: u64) {
+    fn begin_window(&mut self, layout: &Layout) {
         let first = self.later.start;
-        let round = first / groups;
-        let rounds = if first.is_multiple_of(groups) { CHANGED_CHUNKS_MAX } else { 1 };
-        let end = self.later.end.min((round + rounds) * groups);
-        self.unasked = first..end.min((round + 1) * groups);
+        let rounds = if first.is_multiple_of(layout.round_chunks()) { CHANGED_CHUNKS_MAX } else { 1 };
+        let end = self.later.end.min(layout.window_end(first, rounds));
+        self.unasked = first..end.min(layout.window_end(first, 1));
         self.window_end = (end > self.unasked.end).then_some(end);
         self.later.start = end;
     }

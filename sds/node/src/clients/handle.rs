@@ -1,10 +1,11 @@
 //! An open volume, and what the cluster map allows on it. That is looked up once for each revision of the map, not for each request.
 
 use mdm_api::epoch::{AttachGeneration, Revision, SnapSeq};
-use mdm_api::ids::{KeyId, PgId, SdcId, StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{KeyId, SdcId, VolumeId, VtreeId};
+use mdm_api::layout::Layout;
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
-use mdm_api::placement::{CHUNK_BYTES, pg_index};
+use mdm_api::placement::CHUNK_BYTES;
 use sds_api::client::{CHANGED_CHUNKS_MAX, ClientError, ClientOperation, ClientRequest};
 use sds_api::entry::WriteIdentity;
 
@@ -31,8 +32,7 @@ pub(crate) struct Rights {
     size_bytes: u64,
     pub(crate) snap_seq: SnapSeq,
     pub(crate) cut: Option<Revision>,
-    pool: StoragePoolId,
-    pg_count: u32,
+    layout: Layout,
 }
 
 impl Handle {
@@ -46,7 +46,7 @@ impl Handle {
             return Err(ClientError::Fenced);
         }
         let volume = map.volume(self.volume).filter(|volume| !volume.removing).ok_or(ClientError::Fenced)?;
-        let pool = map.storage_pool(volume.pool).ok_or(ClientError::Retry)?;
+        let layout = map.layout(volume).ok_or(ClientError::Retry)?;
         Ok(*self.last_rights.insert(Rights {
             revision: map.revision(),
             is_read_only: self.access == AccessMode::ReadOnly || mapping.access == AccessMode::ReadOnly,
@@ -54,8 +54,7 @@ impl Handle {
             size_bytes: volume.size_bytes,
             snap_seq: volume.snap_seq,
             cut: volume.cut,
-            pool: pool.id,
-            pg_count: pool.pg_count,
+            layout,
         }))
     }
 
@@ -87,14 +86,12 @@ impl Rights {
         let end = u64::from(offset) + u64::from(length);
         let start = request.chunk.index.checked_mul(CHUNK_BYTES).ok_or(ClientError::OutOfRange)?;
         let is_within = end <= CHUNK_BYTES && start.checked_add(end).is_some_and(|end| end <= self.size_bytes);
-        let group = PgId { pool: self.pool, index: pg_index(self.vtree, request.chunk.index, self.pg_count) };
+        let group = self.layout.group_of(request.chunk.index);
         if !is_within || request.chunk.vtree != self.vtree || request.pg != group {
             return Err(ClientError::OutOfRange);
         }
-        // Each round of `pg_count` chunks has one in this group.
-        let groups = u64::from(self.pg_count);
         if let ClientOperation::Changed { end, .. } = request.operation
-            && end > (request.chunk.index / groups + CHANGED_CHUNKS_MAX) * groups
+            && end > self.layout.window_end(request.chunk.index, CHANGED_CHUNKS_MAX)
         {
             return Err(ClientError::OutOfRange);
         }

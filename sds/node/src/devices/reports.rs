@@ -165,7 +165,7 @@ impl Devices {
         let small = |(id, device): (&DeviceId, &Device)| {
             let pool = process.pool_of(*id)?;
             let bytes = device.open()?.store.space().journal_total;
-            (groups_max(bytes) < u64::from(pool.pg_count)).then_some((*id, bytes))
+            (pool.local.is_some() || groups_max(bytes) < u64::from(pool.pg_count)).then_some((*id, bytes))
         };
         self.all.iter().filter_map(small).collect()
     }

@@ -65,7 +65,7 @@ impl Devices {
         }
     }
 
-    /// The group's pool is gone: what the store keeps of it goes too.
+    /// The group is gone: what the store keeps of it goes too.
     pub(crate) fn forget_group(&mut self, cx: &mut Cx<'_>, (pg, device): (PgId, DeviceId), had_replica: bool) {
         let Some(open) = self.open_mut(device) else { return };
         if had_replica || open.recovered.remove(&pg).is_some() {

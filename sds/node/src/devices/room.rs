@@ -1,6 +1,6 @@
 //! The room that a device has for each use of space, and offers to the merges of each primary (I56).
 
-use mdm_api::space::{Fill, UNIT_BYTES, Use, allowance, merges_are_urgent};
+use mdm_api::space::{Fill, UNIT_BYTES, Use, allowance, freeing_is_urgent};
 use sds_api::merge::MergeRoom;
 use sds_store::counters::Space;
 use sds_store::store::Store;
@@ -25,8 +25,8 @@ pub(super) fn merge_room(space: &Space, primaries: u64) -> MergeRoom {
         growth_units: units(Use::Growth),
         urgent_growth_units: units(Use::UrgentGrowth),
         loan_units: units(Use::Loan),
-        lacks_units: merges_are_urgent(fill.units, fill.free_units + fill.freed_units, primaries),
-        lacks_records: merges_are_urgent(fill.records, fill.free_records, primaries),
+        lacks_units: freeing_is_urgent(fill.units, fill.free_units + fill.freed_units, primaries),
+        lacks_records: freeing_is_urgent(fill.records, fill.free_records, primaries),
     }
 }
 

@@ -9,6 +9,8 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_replica::limits::RECHECK_MS;
 
+use crate::limits::TICKS_AT_ONCE;
+
 /// The deadline of one replica, and its entries. An entry may be too early, but one of them is never too late.
 #[derive(Clone, Copy)]
 pub(super) struct Timer {
@@ -22,6 +24,27 @@ pub(super) struct Timer {
 impl Timer {
     pub(super) const UNSET: Self =
         Self { due: Nanos::NEVER, in_tree: Nanos::NEVER, in_queue: Nanos::NEVER, position: 0 };
+}
+
+/// Bounds the time that ticks take, however many replicas want them. Those that are left wait for the next period, the oldest first.
+#[derive(Default)]
+pub(super) struct TickBudget {
+    period_end: Nanos,
+    taken: usize,
+}
+
+impl TickBudget {
+    /// From when on the next tick may be given.
+    pub(super) fn opens_at(&self) -> Nanos {
+        if self.taken < TICKS_AT_ONCE { Nanos(0) } else { self.period_end }
+    }
+
+    pub(super) fn take(&mut self, now: Nanos) {
+        if now >= self.period_end {
+            *self = Self { period_end: now.plus_ms(RECHECK_MS), taken: 0 };
+        }
+        self.taken += 1;
+    }
 }
 
 type Key = (PgId, DeviceId);

@@ -23,7 +23,7 @@ use sds_replica::{
 };
 use smallvec::SmallVec;
 
-use self::deadlines::Deadlines;
+use self::deadlines::{Deadlines, TickBudget};
 use self::group::{Group, GroupConfig};
 use self::settled::SettledTable;
 use crate::process::Process;
@@ -76,6 +76,7 @@ pub(crate) struct Groups {
     context: Option<Context>,
     settled: SettledTable,
     deadlines: Deadlines,
+    ticks: TickBudget,
     /// Those that heartbeats speak of: few of thousands.
     reported: BTreeSet<(PgId, DeviceId)>,
     /// For each server, the replicas whose group has a member there. No set is empty.
@@ -89,15 +90,16 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn deadline(&self) -> Nanos {
-        self.deadlines.first().map_or(Nanos::NEVER, |(at, _)| at)
+        self.deadlines.first().map_or(Nanos::NEVER, |(at, _)| at.max(self.ticks.opens_at()))
     }
 
     /// A replica that is due. It has a new deadline once it has been stepped.
     pub(crate) fn pop_due(&mut self, now: Nanos) -> Option<(PgId, DeviceId)> {
         loop {
-            let (_, (pg, device)) = self.deadlines.first().filter(|(at, _)| *at <= now)?;
+            let (_, (pg, device)) = self.deadlines.first().filter(|(at, _)| self.ticks.opens_at().max(*at) <= now)?;
             let group = self.all.get_mut(pg, device).expect("a replica takes its deadlines with it");
             if self.deadlines.expire(now, (pg, device), &mut group.timer) {
+                self.ticks.take(now);
                 return Some((pg, device));
             }
         }
@@ -119,6 +121,16 @@ impl Groups {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
         self.all.range(..)
+    }
+
+    /// The replicas of a pool's local groups, without those before `first`.
+    pub(crate) fn local_from(
+        &self,
+        pool: StoragePoolId,
+        first: PgId,
+    ) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
+        let all = PgId::local(pool);
+        self.all.range(first.clamp(all.start, all.end)..all.end)
     }
 
     /// All, beginning with this one or its successor.
@@ -282,6 +294,14 @@ impl Groups {
             work.first_for_replica(pg, device, ReplicaEvent::Config { config, min_isr, urgency, locations });
         }
         is_new
+    }
+
+    /// Tells a replica that the map has lost its group, unless it knows.
+    pub(crate) fn send_unlisted(&mut self, pg: PgId, device: DeviceId, work: &mut WorkQueue) {
+        if let Some(before) = self.get_mut(pg, device).and_then(|group| group.last_sent.take()) {
+            self.unlist(pg, device, &before.locations);
+            work.first_for_replica(pg, device, ReplicaEvent::Unlisted);
+        }
     }
 
     /// Sends a replica the connections to its members that it does not know of. `process_of` names the process at the

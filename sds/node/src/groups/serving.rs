@@ -1,5 +1,6 @@
 //! Which replica serves a request, and whether it may answer a read without a step.
 
+use mdm_api::config::PgConfig;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use sds_api::block::{BlockRange, LayerKey};
@@ -54,17 +55,16 @@ impl Groups {
         self.iter().filter(move |(_, device, group)| leads(*device, group)).map(|(pg, device, _)| (pg, device))
     }
 
-    /// True if every group whose primary the map says is in this process is active under that appointment.
-    pub(crate) fn leads_all(&self, process: &Process) -> bool {
+    /// The groups whose primary the map says is in this process, and that are not active under that appointment.
+    pub(crate) fn inactive<'a>(&'a self, process: &'a Process) -> impl Iterator<Item = PgId> {
         let me = process.incarnation();
-        process.own_configs().filter(|config| Some(config.primary_incarnation) == me).all(|config| {
-            let Some(primary) = config.primary else { return true };
-            !process.is_own(primary)
-                || self.get(config.pg, primary).is_some_and(|group| {
-                    group.last_sent.as_ref().is_some_and(|sent| sent.config.term == config.term)
-                        && group.replica.status().role == Role::Primary
-                })
-        })
+        let is_active = |config: &PgConfig, primary: DeviceId| {
+            self.get(config.pg, primary).is_some_and(|group| group.serving_term() == Some(config.term))
+        };
+        let appointed = process.own_configs().filter(move |config| Some(config.primary_incarnation) == me);
+        appointed
+            .filter(move |config| config.primary.is_some_and(|own| process.is_own(own) && !is_active(config, own)))
+            .map(|config| config.pg)
     }
 
     /// True if the replica need not see this read.

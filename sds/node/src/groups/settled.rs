@@ -4,6 +4,7 @@
 //! whenever it lends the replica out for a change.
 
 use mdm_api::ids::PgId;
+use mdm_api::layout::{BAND_GROUPS, TREE_GROUPS};
 use sds_replica::Settled;
 
 /// Each group has one possible slot. Of two groups with the same slot, the later one stays.
@@ -19,10 +20,11 @@ impl SettledTable {
         }
     }
 
-    /// The groups of a pool get consecutive slots, from a start that differs between pools.
+    /// The groups of a pool get consecutive slots, from a start that differs between pools. So do the first bands of its local trees.
     fn slot(&self, pg: PgId) -> usize {
         let start = pg.pool.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).swap_bytes();
-        (start as usize).wrapping_add(pg.index as usize) & self.0.len().saturating_sub(1)
+        let place = pg.first_of_tree().map_or(pg.index, |first| first / TREE_GROUPS * BAND_GROUPS + (pg.index - first));
+        (start as usize).wrapping_add(place as usize) & self.0.len().saturating_sub(1)
     }
 
     pub(super) fn get(&self, pg: PgId) -> Option<&Settled> {

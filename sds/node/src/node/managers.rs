@@ -6,7 +6,8 @@ use mdm_api::command::CommandAnswer;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::limits::REHEARSAL_MS;
-use mdm_api::map::{MapDelta, MapKey, MapObject};
+use mdm_api::map::{ClusterMap, MapDelta, MapKey, MapObject};
+use mdm_api::model::StoragePool;
 use sds_api::stripe::shard_group;
 use sds_replica::LeftLayer;
 
@@ -55,6 +56,7 @@ impl Node {
     }
 
     pub(super) fn delta(&mut self, delta: &MapDelta, out: &mut Vec<Action>) {
+        let scope = scope(self.map(), delta, self.unlisted.groups());
         match self.state.process.apply(delta) {
             Ok(false) => return,
             Ok(true) => {}
@@ -76,7 +78,6 @@ impl Node {
             return;
         }
         self.note_rights(delta, out);
-        let scope = scope(delta);
         let left = self.follow_volumes(delta);
         self.with_devices(out, |devices, cx| devices.adopt_devices(cx));
         self.update_groups(&scope, out);
@@ -189,7 +190,7 @@ impl Node {
                 self.state
                     .process
                     .own_groups()
-                    .iter()
+                    .keys()
                     .chain(self.state.process.coded_groups())
                     .copied()
                     .chain(led)
@@ -205,6 +206,9 @@ impl Node {
                 continue;
             };
             for device in &usable {
+                if self.unlisted.is_superseded(&self.state, pg, *device) {
+                    self.erase_copy(pg, *device, out);
+                }
                 let kept = self.state.devices.open(*device);
                 let is_kept =
                     current.config().keeps(*device) || kept.is_some_and(|open| open.recovered().contains_key(&pg));
@@ -234,22 +238,43 @@ impl Node {
         self.credit.renew(&mut self.state, &mut self.work);
     }
 
-    /// The group's pool is gone: what its stores keep of it goes too.
+    /// The map lacks the group. A striped one has gone with all volumes of its pool.
     fn forget_group(&mut self, pg: PgId, usable: &[DeviceId], out: &mut Vec<Action>) {
         for &device in usable {
-            let had_replica = self.state.groups.get(pg, device).is_some();
-            self.end_group(pg, device, out);
-            self.with_devices(out, |devices, cx| devices.forget_group(cx, (pg, device), had_replica));
+            let is_recovered = self.state.devices.open(device).is_some_and(|open| open.recovered().contains_key(&pg));
+            if pg.is_local() && is_recovered {
+                self.begin_group(pg, device);
+            }
+            let is_local_copy = pg.is_local() && self.state.groups.get(pg, device).is_some();
+            if is_local_copy && self.unlisted.keep(&self.state, pg, device) {
+                self.state.groups.send_unlisted(pg, device, &mut self.work);
+            } else {
+                self.erase_copy(pg, device, out);
+            }
         }
+    }
+
+    fn erase_copy(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
+        let had_replica = self.state.groups.get(pg, device).is_some();
+        self.end_group(pg, device, out);
+        self.with_devices(out, |devices, cx| devices.forget_group(cx, (pg, device), had_replica));
     }
 }
 
-fn scope(delta: &MapDelta) -> Scope {
+/// `map`: before the delta. `also`: groups that any delta may concern.
+fn scope(map: &ClusterMap, delta: &MapDelta, also: impl Iterator<Item = PgId>) -> Scope {
     if delta.from == Revision(0) {
         return Scope::All;
     }
-    let mut pgs = BTreeSet::new();
-    let changed = delta.changed.iter().map(MapObject::key);
+    let mut pgs = BTreeSet::from_iter(also);
+    // Each new local tree changes the record of its pool.
+    let is_new_tree = |object: &&MapObject| {
+        let MapObject::StoragePool(new) = object else { return false };
+        let is_same =
+            |old: &StoragePool| old.local != new.local && StoragePool { local: new.local, ..old.clone() } == *new;
+        map.storage_pool(new.id).is_some_and(is_same)
+    };
+    let changed = delta.changed.iter().filter(|object| !is_new_tree(object)).map(MapObject::key);
     for key in changed.chain(delta.removed.iter().copied()) {
         match key {
             MapKey::Pg(pg) => {

@@ -29,6 +29,7 @@ use crate::reports::coding_estimates::Estimates;
 use crate::reports::gains::Gains;
 use crate::reports::latencies::Latencies;
 use crate::reports::layer_use::LayerUses;
+use crate::reports::local_use::LocalUses;
 use crate::state::State;
 use crate::tasks::coding::Coding;
 use crate::tasks::commands::Commands;
@@ -40,6 +41,7 @@ use crate::tasks::losses::Losses;
 use crate::tasks::orphans::Orphans;
 use crate::tasks::throttle::Throttles;
 use crate::tasks::tidying::Tidying;
+use crate::tasks::unlisted::UnlistedCopies;
 use crate::work::{Work, WorkQueue};
 
 /// One data server.
@@ -56,12 +58,14 @@ pub struct Node {
     fences: Fences,
     drops: Drops,
     orphans: Orphans,
+    unlisted: UnlistedCopies,
     tidying: Tidying,
     comparisons: Comparisons,
     losses: Losses,
     coding: Coding,
 
     layer_uses: LayerUses,
+    local_uses: LocalUses,
     gains: Gains,
     estimates: Estimates,
     latencies: Latencies,
@@ -86,11 +90,13 @@ impl Node {
             fences: Fences::default(),
             drops: Drops::default(),
             orphans: Orphans::default(),
+            unlisted: UnlistedCopies::default(),
             tidying: Tidying::default(),
             comparisons: Comparisons::default(),
             losses: Losses::default(),
             coding: Coding::default(),
             layer_uses: LayerUses::default(),
+            local_uses: LocalUses::default(),
             gains: Gains::default(),
             estimates: Estimates::default(),
             latencies: Latencies::default(),

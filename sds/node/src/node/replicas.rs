@@ -265,6 +265,8 @@ impl Node {
         self.state.devices.end_new_copy(pg, device);
         self.credit.outdate();
         self.fences.forget(pg, device);
+        self.drops.forget(pg);
+        self.unlisted.forget(pg, device);
         self.coding.end_group(pg, device);
         self.abandon_requests(pg, device, out);
     }

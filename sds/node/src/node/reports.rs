@@ -10,6 +10,7 @@ use sds_replica::Role;
 use sds_store::store::Store;
 
 use super::Node;
+use crate::limits::ORPHANS_REPORTED_MAX;
 use crate::reports::coding::coding_reports;
 use crate::reports::layer_use::led_bytes;
 use crate::reports::recollection::recollection;
@@ -20,6 +21,7 @@ impl Node {
     /// To be called with each heartbeat: counts a little more of what layers take, and closes a period of latencies if one is over.
     pub fn count_layers(&mut self, now: Nanos) {
         self.layer_uses.advance(now, &self.state);
+        self.local_uses.advance(now, &self.state);
         self.latencies.advance(now, &mut self.state.devices);
         self.gains.advance(now, &self.state);
         self.estimates.advance(&self.state);
@@ -47,6 +49,7 @@ impl Node {
             gains: self.gains.told().cloned().map(Box::new),
             coding: coding_reports(state, &self.coding),
             coding_estimates: self.estimates.complete(),
+            local_groups: self.local_uses.told().to_vec(),
             small_journals: self.state.devices.small_journals(&state.process),
             threaded_devices: Some(self.state.devices.threaded().collect()),
             dead_after_ms: Some(self.timing().dead_after_ms),
@@ -104,6 +107,7 @@ impl Node {
         for report in &mut reports {
             let lost = lost.remove(&report.device).unwrap_or_default();
             report.full = self.credit.is_full(report.device);
+            report.local_bytes = self.local_uses.of_device(report.device).min(report.used_bytes);
             report.copies_wait = self.credit.copies_wait(report.device);
             report.lost_blocks = lost.led.values().sum();
             report.lost_in = lost.led.keys().copied().take(LOST_LAYERS_MAX).collect();
@@ -119,6 +123,11 @@ impl Node {
             ..Leftovers::default()
         };
         leftovers.orphans.clone_from(self.orphans.reported());
+        for (vtree, bytes) in self.unlisted.orphans(&self.state) {
+            if leftovers.orphans.len() < ORPHANS_REPORTED_MAX || leftovers.orphans.contains_key(&vtree) {
+                *leftovers.orphans.entry(vtree).or_default() += bytes;
+            }
+        }
         leftovers
     }
 

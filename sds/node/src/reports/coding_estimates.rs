@@ -49,7 +49,7 @@ impl Iterator for Strides {
 
 struct Sampling {
     slots: Strides,
-    /// Only in-sync copies have all layers of their groups.
+    /// The striped groups of which it has all layers: those in which it is in sync.
     groups: BTreeSet<PgId>,
     tally: Tally,
 }
@@ -97,7 +97,7 @@ fn begin_estimation(state: &State, device: DeviceId, open: &Open) -> Option<Esti
     let slice = state.process.limits().slice_layers;
     let wanted = (POOL_SLICES * slice / devices.max(1)).max(DEVICE_SLICES_MIN * slice);
     let slots = Strides::new(open.store().inner().used_slots(), u32::try_from(wanted).unwrap_or(u32::MAX));
-    let own = state.groups.iter().filter(|(_, own, _)| *own == device).map(|(pg, ..)| pg);
+    let own = state.groups.iter().filter(|(pg, own, _)| *own == device && !pg.is_local()).map(|(pg, ..)| pg);
     let groups = BTreeSet::from_iter(own.filter(|pg| state.map().pg(*pg).is_some_and(|own| own.isr.contains(&device))));
     (result.groups, result.table_records) = (groups.len() as u64, open.store().space().records_total);
     let tally = Tally::new(pool.copies, state.process.limits().saved_blocks_min, slots.stride.into(), trials);

@@ -10,7 +10,6 @@ use mdm_api::control::LayerUse;
 use mdm_api::epoch::{Nanos, Revision, SnapSeq};
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
 use mdm_api::map::ClusterMap;
-use mdm_api::placement::pg_index;
 
 use crate::devices::device::Open;
 use crate::state::State;
@@ -102,17 +101,15 @@ fn batch<'a>(counts: impl Iterator<Item = &'a Bytes>, from: Layer) -> LayerUse {
 
 /// The space that a tree takes in the groups led here, counted now.
 pub(crate) fn led_bytes(state: &State, vtree: VtreeId) -> u64 {
+    let map = state.map();
+    let Some(layout) = state.volumes.of_tree(map, vtree).find_map(|volume| map.layout(volume)) else { return 0 };
     let of_device = |(id, open): (DeviceId, &Open)| {
-        let pool = state.process.pool_of(id)?;
-        let is_led = |chunk: u64| {
-            let pg = PgId { pool: pool.id, index: pg_index(vtree, chunk, pool.pg_count) };
-            state.map().pg(pg).is_some_and(|config| config.primary == Some(id))
-        };
+        let is_led = |chunk: u64| map.pg(layout.group_of(chunk)).is_some_and(|config| config.primary == Some(id));
         let layers = open.store().inner().layer_bytes();
         let led = layers.filter(|(layer, _)| layer.chunk.vtree == vtree && is_led(layer.chunk.index));
-        Some(led.map(|(_, bytes)| bytes).sum::<u64>())
+        led.map(|(_, bytes)| bytes).sum::<u64>()
     };
-    state.devices.all_open().filter_map(of_device).sum()
+    state.devices.all_open().map(of_device).sum()
 }
 
 impl LayerCount {

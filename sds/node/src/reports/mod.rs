@@ -5,5 +5,6 @@ pub(crate) mod coding_estimates;
 pub(crate) mod gains;
 pub(crate) mod latencies;
 pub(crate) mod layer_use;
+pub(crate) mod local_use;
 pub(crate) mod recollection;
 pub(crate) mod stats;

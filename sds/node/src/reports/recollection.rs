@@ -31,6 +31,9 @@ pub(crate) fn recollection(state: &State) -> Recollection {
     };
     for (device, open) in open() {
         let store = open.store().inner();
+        let first = |pg: PgId| Some(PgId { index: pg.first_of_tree()?, ..pg });
+        let families = store.family_bytes(Default::default());
+        extra.local_trees.extend(families.filter_map(|(pg, (vtree, _), _)| Some((vtree, first(pg)?))));
         for pool in store.pools_with_shards() {
             let positions = positions_in(store, shard_group(pool));
             extra.positions.extend(positions.map(|(index, position)| (PgId { pool, index }, position, device)));

@@ -4,12 +4,15 @@
 //! concerns the process and its devices is asked again until the system has said yes or no.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use mdm_api::command::{CommandAnswer, DaemonCommand};
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::epoch::{Epoch, Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation};
+use mdm_api::limits::PG_CHANGES_MAX;
+use smallvec::SmallVec;
 
 use crate::action::{Action, Severity};
 use crate::devices::cx::DeviceNews;
@@ -22,8 +25,10 @@ use crate::state::State;
 pub(crate) enum Purpose {
     Register,
     Device(DeviceId, DeviceNews),
-    Change(PgId, Epoch, PgChangeKind),
+    Changes(Vec<Proposal>),
 }
+
+type Proposal = (PgId, Epoch, PgChangeKind);
 
 impl Purpose {
     /// What it says at this moment. A proposal is sent as it came.
@@ -35,7 +40,7 @@ impl Purpose {
                 Some(DaemonCommand::RegisterSds { sds, nonce, addresses, devices })
             }
             Self::Device(device, news) => state.devices.command_for(&state.process, *device, news),
-            Self::Change(..) => None,
+            Self::Changes(_) => None,
         }
     }
 }
@@ -57,7 +62,9 @@ pub(crate) struct Commands {
     next: u64,
     open: BTreeMap<CommandId, Purpose>,
     again: Vec<(Nanos, Purpose)>,
+    /// The commands with proposals that are under way, and these proposals by group.
     proposals: usize,
+    proposed: BTreeMap<PgId, SmallVec<Proposal, 1>>,
     /// Proposals that are not sent yet: the newest of each group, and when it came. Replicas repeat what they still want.
     waiting: BTreeMap<PgId, (Nanos, PgChange)>,
     /// Whose turn it was last.
@@ -113,28 +120,48 @@ impl Commands {
 
     /// A replica proposes.
     pub(crate) fn propose(&mut self, state: &State, change: PgChange, out: &mut Vec<Action>) {
-        let purpose = Purpose::Change(change.pg, change.epoch, change.kind);
-        if self.open.values().any(|open| *open == purpose) {
+        if self.proposed.get(&change.pg).is_some_and(|open| open.contains(&(change.pg, change.epoch, change.kind))) {
             return;
         }
         self.waiting.insert(change.pg, (state.now(), change));
         self.send_proposals(state, out);
     }
 
-    /// Sends proposals that wait, as far as there may be more under way.
+    /// Sends proposals that wait, as far as there may be more under way. Those that had to wait share commands, so that a failover takes
+    /// few entries of the log and few deltas: each delta costs every daemon a pass over its groups.
     fn send_proposals(&mut self, state: &State, out: &mut Vec<Action>) {
-        while self.proposals < PROPOSALS_MAX
-            && let Some((at, change)) = self.next_waiting()
-        {
-            let is_old = state.map().pg(change.pg).is_none_or(|config| config.epoch > change.epoch);
-            if is_old || state.now().ms_since(at) >= PROPOSAL_KEPT_MS {
-                continue; // Decided, or not wanted any more.
-            }
+        let (commands_max, changes_max) = match state.process.may_batch() {
+            true => (state.process.limits().proposal_batches_max, PG_CHANGES_MAX),
+            false => (PROPOSALS_MAX, 1),
+        };
+        let is_wanted = |(at, change): &(Nanos, PgChange)| {
+            let is_decided = state.map().pg(change.pg).is_none_or(|config| config.epoch > change.epoch);
+            !is_decided && state.now().ms_since(*at) < PROPOSAL_KEPT_MS
+        };
+        while self.proposals < commands_max && !self.waiting.is_empty() {
+            let wanted = std::iter::from_fn(|| self.next_waiting()).filter(is_wanted).take(changes_max);
+            let changes = Vec::from_iter(wanted.map(|(_, change)| change));
+            let proposals = Vec::from_iter(changes.iter().map(|change| (change.pg, change.epoch, change.kind)));
+            let command = match <[PgChange; 1]>::try_from(changes) {
+                Ok([change]) => DaemonCommand::ChangePg(change),
+                Err(changes) if changes.is_empty() => return,
+                Err(changes) => DaemonCommand::ChangePgs(changes),
+            };
+            proposals.iter().for_each(|proposal| self.proposed.entry(proposal.0).or_default().push(*proposal));
             self.proposals += 1;
             self.next += 1;
             let id = CommandId(self.next);
-            self.open.insert(id, Purpose::Change(change.pg, change.epoch, change.kind));
-            out.push(Action::Command { id, command: DaemonCommand::ChangePg(change) });
+            self.open.insert(id, Purpose::Changes(proposals));
+            out.push(Action::Command { id, command });
+        }
+    }
+
+    fn end_proposal(&mut self, proposal: Proposal) {
+        if let Entry::Occupied(mut open) = self.proposed.entry(proposal.0) {
+            open.get_mut().retain(|other| *other != proposal);
+            if open.get().is_empty() {
+                open.remove();
+            }
         }
     }
 
@@ -148,7 +175,8 @@ impl Commands {
         let purpose = self.open.remove(&id)?;
         match (purpose, result) {
             // Whatever came of it is in the map, or the replica asks again.
-            (Purpose::Change(..), _) => {
+            (Purpose::Changes(proposals), _) => {
+                proposals.into_iter().for_each(|proposal| self.end_proposal(proposal));
                 self.proposals = self.proposals.saturating_sub(1);
                 self.send_proposals(state, out);
             }
@@ -213,7 +241,7 @@ impl Commands {
 
     /// Panics unless the proposals under way are counted right.
     pub(crate) fn check_invariants(&self) {
-        let proposals = self.open.values().filter(|purpose| matches!(purpose, Purpose::Change(..))).count();
+        let proposals = self.open.values().filter(|purpose| matches!(purpose, Purpose::Changes(_))).count();
         assert!(
             self.proposals == proposals && proposals <= PROPOSALS_MAX,
             "{proposals} proposals count as {}",

@@ -142,7 +142,7 @@ impl CreditTask {
 fn renew_reservations(state: &mut State) {
     let (thick, mut chunks) = (state.volumes.thick(), BTreeMap::<DeviceId, u64>::new());
     for (pg, device, _) in state.groups.iter().take_while(|_| !thick.is_empty()) {
-        *chunks.entry(device).or_default() += thick.chunks_in(pg.pool, pg.index);
+        *chunks.entry(device).or_default() += thick.chunks_in(pg);
     }
     for (device, store) in state.devices.open_stores_mut() {
         store.inner_mut().reserve(thick.layers(), chunks.get(&device).copied().unwrap_or(0));

@@ -37,7 +37,8 @@ pub(crate) fn advance(state: &State, device: DeviceId, work: &mut WorkQueue) -> 
 }
 
 fn is_in_line(replica: &Replica) -> bool {
-    if replica.is_kept() {
+    // Nobody rebuilds a retired copy, or one whose group the map lacks.
+    if replica.is_kept() || replica.config().is_none() {
         return replica.keeps_its_doubt();
     }
     let status = replica.status();

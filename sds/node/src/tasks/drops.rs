@@ -4,9 +4,12 @@
 //! the trees added since it was last asked, not for every tree again.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use mdm_api::epoch::Term;
-use mdm_api::ids::{PgId, StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{PgId, VolumeId, VtreeId};
+use mdm_api::layout::within;
+use mdm_api::model::Volume;
 use sds_api::block::LayerSet;
 use sds_replica::{Event as ReplicaEvent, Role};
 
@@ -16,7 +19,7 @@ use crate::work::WorkQueue;
 
 struct Tree {
     volume: VolumeId,
-    pool: StoragePoolId,
+    groups: Range<PgId>,
     number: u64,
     /// The groups that have dropped it, and in which term.
     done: BTreeMap<PgId, Term>,
@@ -37,13 +40,13 @@ pub(crate) struct Drops {
 
 impl Drops {
     /// Takes the trees that are to go, each with its volumes.
-    fn follow(&mut self, dying: impl Iterator<Item = (VtreeId, VolumeId, StoragePoolId)>) {
+    fn follow(&mut self, dying: impl Iterator<Item = (VtreeId, VolumeId, Range<PgId>)>) {
         let mut known = std::mem::take(&mut self.trees);
-        for (vtree, volume, pool) in dying {
+        for (vtree, volume, groups) in dying {
             let tree = known.remove(&vtree).or_else(|| self.trees.remove(&vtree)).unwrap_or_else(|| {
                 self.last += 1;
                 self.in_order.insert(self.last, vtree);
-                Tree { volume, pool, number: self.last, done: BTreeMap::new() }
+                Tree { volume, groups, number: self.last, done: BTreeMap::new() }
             });
             self.trees.insert(vtree, Tree { volume, ..tree });
         }
@@ -57,7 +60,7 @@ impl Drops {
         let before = self.asked.get(&pg).filter(|(at, _)| *at == term).map_or(0, |(_, number)| *number);
         let (mut trees, mut through) = (Vec::new(), self.last);
         for (number, vtree) in self.in_order.range(before + 1..) {
-            if self.trees.get(vtree).is_none_or(|tree| tree.pool != pg.pool) {
+            if self.trees.get(vtree).is_none_or(|tree| !tree.groups.contains(&pg)) {
                 continue;
             }
             if trees.len() == most {
@@ -68,6 +71,11 @@ impl Drops {
         }
         self.asked.insert(pg, (term, through));
         trees
+    }
+
+    /// A replica of the group has ended.
+    pub(crate) fn forget(&mut self, pg: PgId) {
+        self.asked.remove(&pg);
     }
 
     /// The group has dropped the tree on all its in-sync copies.
@@ -82,16 +90,15 @@ impl Drops {
         let is_done = |tree: &&Tree| {
             let mut done = tree.done.iter();
             let mut has = |pg, term| done.find(|(own, _)| **own >= pg) == Some((&pg, &term));
-            led.iter().filter(|(pg, _)| pg.pool == tree.pool).all(|(pg, term)| has(*pg, *term))
+            within(led, &tree.groups, |(pg, _)| *pg).iter().all(|(pg, term)| has(*pg, *term))
         };
         self.trees.values().filter(is_done).map(|tree| tree.volume).collect()
     }
 
     /// Takes the list of trees from the map. A tree goes with its last volume: while another one lives in it, it stays.
     pub(crate) fn follow_map(&mut self, state: &State, work: &mut WorkQueue) {
-        let dying =
-            Vec::from_iter(state.volumes.dying(state.map()).map(|volume| (volume.vtree, volume.id, volume.pool)));
-        self.follow(dying.into_iter());
+        let tree = |volume: &Volume| Some((volume.vtree, volume.id, state.map().layout(volume)?.range()));
+        self.follow(state.volumes.dying(state.map()).filter_map(tree));
         self.advance(state, work);
     }
 
@@ -134,6 +141,8 @@ impl Drops {
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::ids::StoragePoolId;
+
     use super::*;
 
     const POOL: StoragePoolId = StoragePoolId(1);
@@ -142,8 +151,8 @@ mod tests {
         PgId { pool: POOL, index }
     }
 
-    fn dying(trees: std::ops::Range<u64>) -> impl Iterator<Item = (VtreeId, VolumeId, StoragePoolId)> {
-        trees.map(|tree| (VtreeId(tree), VolumeId(tree + 1000), POOL))
+    fn dying(trees: std::ops::Range<u64>) -> impl Iterator<Item = (VtreeId, VolumeId, Range<PgId>)> {
+        trees.map(|tree| (VtreeId(tree), VolumeId(tree + 1000), PgId::striped(POOL)))
     }
 
     #[test]
@@ -156,6 +165,19 @@ mod tests {
         assert_eq!(drops.ask(pg(1), Term(5), 9), [VtreeId(3), VtreeId(4)]);
         assert_eq!(drops.ask(pg(1), Term(6), 9).len(), 4, "its next primary knows nothing of it");
         assert_eq!(drops.ask(PgId { pool: StoragePoolId(2), index: 1 }, Term(5), 9), []);
+    }
+
+    #[test]
+    fn a_tree_waits_only_for_its_own_groups() {
+        let mut drops = Drops::default();
+        let (own, other) = (pg(65_536), pg(65_792));
+        drops.follow(dying(0..1).chain([(VtreeId(9), VolumeId(1009), own..other)]));
+        assert_eq!(
+            [pg(1), own, other].map(|pg| drops.ask(pg, Term(5), 9)),
+            [vec![VtreeId(0)], vec![VtreeId(9)], vec![]]
+        );
+        drops.done(VtreeId(9), own, Term(5));
+        assert_eq!(drops.dropped(&[pg(1), own, other].map(|pg| (pg, Term(5)))), [VolumeId(1009)]);
     }
 
     #[test]
@@ -178,7 +200,7 @@ mod tests {
         }
         assert_eq!(drops.dropped(&led), [VolumeId(1000)]);
         // What was done counts for every volume of the tree, one after the other.
-        drops.follow([(VtreeId(0), VolumeId(7), POOL), (VtreeId(0), VolumeId(8), POOL)].into_iter());
+        drops.follow([7, 8].into_iter().map(|id| (VtreeId(0), VolumeId(id), PgId::striped(POOL))));
         assert_eq!(drops.dropped(&led), [VolumeId(8)]);
         assert_eq!((drops.trees.len(), drops.in_order.len()), (1, 1));
         assert_eq!(drops.dropped(&[]), [VolumeId(8)], "nothing is led here");

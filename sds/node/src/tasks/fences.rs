@@ -122,16 +122,22 @@ impl Fences {
         if self.through >= revision || !state.process.is_in_service() {
             return;
         }
-        if self.waiting.is_empty() && !state.has_reader_behind() && state.groups.leads_all(&state.process) {
-            self.through = revision;
+        if !self.waiting.is_empty() || state.has_reader_behind() {
+            return;
+        }
+        // A group that is new here was appointed after the last map without it. New local groups may come all the time.
+        let mut before_inactive = state.groups.inactive(&state.process).map(|pg| state.process.own_groups()[&pg]);
+        let least = |least: Revision, before: Revision| (before > self.through).then_some(least.min(before));
+        if let Some(through) = before_inactive.try_fold(revision, least) {
+            self.through = through;
             self.is_awaited = state.volumes.is_any_held() || state.map().mappings().any(|mapping| !mapping.fenced);
         }
     }
 
     /// Tells the groups led here to sequence nothing more in layers that volumes have left.
     pub(crate) fn fence_layers(&mut self, state: &State, left: Vec<LeftLayer>, work: &mut WorkQueue) {
-        let leading: BTreeSet<(PgId, DeviceId)> = state.groups.leading().collect();
-        if left.is_empty() || leading.is_empty() {
+        let leading = BTreeSet::from_iter(state.groups.leading().take_while(|_| !left.is_empty()));
+        if leading.is_empty() {
             return;
         }
         let left: Arc<[LeftLayer]> = left.into();

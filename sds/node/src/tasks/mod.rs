@@ -12,3 +12,4 @@ pub(crate) mod losses;
 pub(crate) mod orphans;
 pub(crate) mod throttle;
 pub(crate) mod tidying;
+pub(crate) mod unlisted;

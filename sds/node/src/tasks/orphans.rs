@@ -12,6 +12,7 @@ use sds_api::block::LayerSet;
 use sds_api::listing::FamilyKey;
 use sds_replica::Event as ReplicaEvent;
 
+use crate::limits::ORPHANS_REPORTED_MAX;
 use crate::state::State;
 use crate::work::WorkQueue;
 
@@ -19,8 +20,6 @@ use crate::work::WorkQueue;
 const FAMILIES_AT_ONCE: usize = 1024;
 /// Drops that one step asks for.
 const DROPS_AT_ONCE: usize = 16;
-/// Trees that a server reports.
-const REPORTED_MAX: usize = 64;
 /// The pause between two searches.
 const AGAIN_MS: u64 = 10_000;
 
@@ -76,8 +75,7 @@ fn search_from(
     removed: &mut BTreeSet<(PgId, DeviceId, VtreeId)>,
 ) -> Option<Cursor> {
     let Some(MapObject::System(system)) = state.map().object(MapKey::System) else { return None };
-    let notes = system.rescue_notes.as_ref()?;
-    let newest_volume = state.volumes.newest();
+    system.rescue_notes.as_ref()?;
     let stores = state.devices.stores().filter(|(device, _)| *device >= first);
     let families = stores.flat_map(|(device, store)| {
         let from = if device == first { from } else { Default::default() };
@@ -88,19 +86,16 @@ fn search_from(
             return Some((device, (pg, family)));
         }
         let vtree = family.0;
-        let Some(config) = state.map().pg(pg).filter(|_| state.volumes.of_tree(state.map(), vtree).next().is_none())
-        else {
-            continue;
-        };
+        let Some(config) = state.map().pg(pg).filter(|_| !state.has_tree(vtree)) else { continue };
         let leads = config.primary == Some(device);
         // A newer copy may hold a whole volume that only the lost managers knew.
         let is_searched = leads || config.keeps_newer(device);
         if !is_searched || store.is_dropping(pg, family) {
             continue;
         }
-        if notes.is_removed(vtree, state.map().revision(), newest_volume) {
+        if state.is_tree_removed(vtree) {
             removed.extend(leads.then_some((pg, device, vtree)));
-        } else if found.len() < REPORTED_MAX || found.contains_key(&vtree) {
+        } else if found.len() < ORPHANS_REPORTED_MAX || found.contains_key(&vtree) {
             *found.entry(vtree).or_default() += bytes;
         }
     }

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::StoragePoolId;
+use mdm_api::ids::{PgId, StoragePoolId};
 use mdm_api::model::RebuildSpeed;
 use sds_replica::{ResyncBudget, Urgency};
 
@@ -126,11 +126,20 @@ impl Throttles {
 
     /// Resync by the speeds of the pools that have open devices here, and by how many these are.
     pub(crate) fn count_devices(&mut self, state: &State) {
-        let open = state.devices.all_open();
-        let pools = open.filter_map(|(device, _)| state.process.pool_of(device));
         let mut counts = BTreeMap::new();
-        for pool in pools {
-            counts.entry(pool.id).or_insert((0, pool.rebuild_speed())).0 += 1;
+        for (device, open) in state.devices.all_open() {
+            let Some(pool) = state.process.pool_of(device) else { continue };
+            let (count, speed) = counts.entry(pool.id).or_insert((0, pool.rebuild_speed()));
+            *count += 1;
+            // Local copies must leave a device faster than a writer fills it.
+            let is_filling = || {
+                let room = open.store().merge_room();
+                let mut local = state.groups.local_from(pool.id, PgId::default());
+                (room.lacks_units || room.lacks_records) && local.any(|(_, on, _)| on == device)
+            };
+            if *speed == RebuildSpeed::Gentle && pool.local.is_some() && is_filling() {
+                *speed = RebuildSpeed::Fast;
+            }
         }
         self.set_pools(&counts);
     }

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{PgId, StoragePoolId, VolumeId, VtreeId};
+use mdm_api::layout::Layout;
 use mdm_api::map::ClusterMap;
 use mdm_api::mutants::{self, Mutant};
-use mdm_api::placement::{CHUNK_BYTES, pg_index};
+use mdm_api::placement::CHUNK_BYTES;
 
 /// What a thick volume reserves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Reservation {
-    pool: StoragePoolId,
-    pg_count: u32,
-    vtree: VtreeId,
+    layout: Layout,
     head: SnapSeq,
     chunks: u64,
 }
@@ -22,14 +21,7 @@ impl Reservation {
     fn of(map: &ClusterMap, id: VolumeId) -> Option<Self> {
         let volume =
             map.volume(id).filter(|volume| volume.reserves_space() && !mutants::is_on(Mutant::IgnoreReservations))?;
-        let (pool, pg_count) = (volume.pool, map.storage_pool(volume.pool)?.pg_count);
-        Some(Self {
-            pool,
-            pg_count,
-            vtree: volume.vtree,
-            head: volume.snap_seq,
-            chunks: volume.size_bytes / CHUNK_BYTES,
-        })
+        Some(Self { layout: map.layout(volume)?, head: volume.snap_seq, chunks: volume.size_bytes / CHUNK_BYTES })
     }
 }
 
@@ -61,10 +53,10 @@ impl ThickVolumes {
             return false;
         }
         for (own, step) in [(before, -1), (now, 1)].into_iter().filter_map(|(own, step)| Some((own?, step))) {
-            let (chunks, groups) = (self.chunks.entry(own.pool).or_default(), u64::from(own.pg_count));
+            let (chunks, groups) = (self.chunks.entry(own.layout.pool()).or_default(), own.layout.round_chunks());
             chunks.rounds = chunks.rounds.strict_add_signed(step * (own.chunks / groups) as i64);
             for chunk in own.chunks / groups * groups..own.chunks {
-                let count = chunks.rest.entry(pg_index(own.vtree, chunk, own.pg_count)).or_default();
+                let count = chunks.rest.entry(own.layout.group_of(chunk).index).or_default();
                 *count = count.strict_add_signed(step);
             }
         }
@@ -75,7 +67,7 @@ impl ThickVolumes {
     pub(super) fn follow_all(&mut self, map: &ClusterMap, changed: &BTreeSet<VolumeId>) -> bool {
         let has_changed = changed.iter().filter(|id| self.follow(**id, Reservation::of(map, **id))).count() > 0;
         if has_changed {
-            self.layers = self.volumes.values().map(|own| (own.vtree, own.head)).collect();
+            self.layers = self.volumes.values().map(|own| (own.layout.vtree(), own.head)).collect();
         }
         has_changed
     }
@@ -89,21 +81,23 @@ impl ThickVolumes {
         &self.layers
     }
 
-    pub(crate) fn chunks_in(&self, pool: StoragePoolId, group: u32) -> u64 {
-        self.chunks.get(&pool).map_or(0, |chunks| chunks.rounds + chunks.rest.get(&group).unwrap_or(&0))
+    /// Thick volumes are striped.
+    pub(crate) fn chunks_in(&self, pg: PgId) -> u64 {
+        let chunks = self.chunks.get(&pg.pool).filter(|_| !pg.is_local());
+        chunks.map_or(0, |chunks| chunks.rounds + chunks.rest.get(&pg.index).unwrap_or(&0))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::placement::pg_index;
+
     use super::*;
 
     #[test]
     fn each_group_reserves_exactly_the_chunks_that_fall_on_it() {
         let own = |vtree, chunks| Reservation {
-            pool: StoragePoolId(1),
-            pg_count: 8,
-            vtree: VtreeId(vtree),
+            layout: Layout::striped(StoragePoolId(1), VtreeId(vtree), 8).unwrap(),
             head: SnapSeq(0),
             chunks,
         };
@@ -116,7 +110,11 @@ mod tests {
         for group in 0..8 {
             let count =
                 |vtree, chunks| (0..chunks).filter(|chunk| pg_index(VtreeId(vtree), *chunk, 8) == group).count();
-            assert_eq!(thick.chunks_in(StoragePoolId(1), group), (count(1, 21) + count(2, 30)) as u64);
+            assert_eq!(
+                thick.chunks_in(PgId { pool: StoragePoolId(1), index: group }),
+                (count(1, 21) + count(2, 30)) as u64
+            );
         }
+        assert_eq!(thick.chunks_in(PgId::local(StoragePoolId(1)).start), 0);
     }
 }

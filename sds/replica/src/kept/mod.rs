@@ -12,8 +12,10 @@ use std::collections::BTreeMap;
 
 use mdm_api::config::{KeptCopy, PgChangeKind};
 use mdm_api::epoch::{Nanos, Seq};
+use mdm_api::ids::VtreeId;
 use mdm_api::ids::{DeviceId, ProcessIncarnation};
 use mdm_api::mutants::{self, Mutant};
+use sds_api::block::LayerSet;
 use sds_api::peer::{PeerBody, PeerMessage, Tail, TermStart};
 
 use crate::action::Action;
@@ -58,6 +60,14 @@ impl Replica {
     /// True if this is the copy of a former member.
     pub fn is_kept(&self) -> bool {
         self.config.as_ref().is_some_and(|config| config.keeps(self.me.device))
+    }
+
+    /// The tree of its newest entry about a layer, unless a later entry drops that tree. The store may not show that entry yet.
+    pub fn last_written_tree(&self) -> Option<VtreeId> {
+        self.log.range(Seq(0), self.log.last().seq).fold(None, |tree, entry| match entry.dropped() {
+            Some(LayerSet::Tree(dropped)) if tree == Some(dropped) => None,
+            _ => entry.layer().map(|layer| layer.chunk.vtree).or(tree),
+        })
     }
 
     /// This copy takes no more entries.

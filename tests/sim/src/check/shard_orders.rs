@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use mdm_api::coding::PositionId;
-use mdm_api::command::DaemonCommand;
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::epoch::Epoch;
 use mdm_api::ids::{DeviceId, PgId};
@@ -40,7 +39,9 @@ impl ShardOrders {
         }
         actions.iter().try_for_each(|action| match action {
             Action::SendPeer { frame: PeerFrame::Replica(message), .. } => self.check_message(now, server, message),
-            Action::Command { command: DaemonCommand::ChangePg(change), .. } => self.check_proposal(server, change),
+            Action::Command { command, .. } => {
+                command.pg_changes().iter().try_for_each(|change| self.check_proposal(server, change))
+            }
             _ => Ok(()),
         })
     }

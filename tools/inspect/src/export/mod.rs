@@ -61,6 +61,9 @@ pub struct Arguments {
     /// written to the first volume of the tree.
     #[arg(long, value_name = "LAYER", value_delimiter = ',', requires = "tree")]
     layers: Vec<u64>,
+    /// Size of the bands of a local tree, such as 64GiB. Default: the smallest size that fits the data on the devices.
+    #[arg(long, value_name = "SIZE", value_parser = size, requires = "tree")]
+    band: Option<u64>,
     /// Output file. Repeat the command to resume an interrupted export, or with more devices to add missing data.
     #[arg(long, value_name = "FILE", required_unless_present = "serve", conflicts_with = "serve")]
     to: Option<PathBuf>,
@@ -117,9 +120,12 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
     let devices = open(&arguments.devices, &arguments.shards_from)?;
     let volume = match (state, &arguments.volume, arguments.tree) {
         (Some(state), Some(name), _) => Volume::named(state, name, &devices.trees)?,
-        (_, _, tree) => {
-            Volume::of_tree(tree.context("specify --volume or --tree")?, &arguments.layers, &devices.trees)?
-        }
+        (_, _, tree) => Volume::of_tree(
+            tree.context("specify --volume or --tree")?,
+            &arguments.layers,
+            arguments.band,
+            &devices.trees,
+        )?,
     };
     let volume = volume.sized(arguments.size, &devices.trees)?;
     let (mut opened, origin) = find_copies(&volume, devices.stores, state, arguments.accept_loss);
@@ -199,7 +205,7 @@ fn find_copies(
         store.follow_branches(volume.branches());
         opened.push((block.device, (file, store)));
         for (pg, copy) in copies::of_device(block.device, recovered) {
-            if pg.pool == volume.pool
+            if pg.pool == volume.layout.pool()
                 && let Some(group) = origin.groups.get_mut(&pg.index)
             {
                 group.copies.push(copy);
@@ -226,8 +232,7 @@ fn source(volume: &Volume, devices: Vec<(File, Store)>, origin: &Origin) -> (Sou
             }
         }
     }
-    let (vtree, group_count) = (volume.vtree, volume.group_count);
-    (Source { devices, groups, group_count, vtree, layer: volume.layers[0] }, lacking)
+    (Source { devices, groups, layout: volume.layout, layer: volume.layers[0] }, lacking)
 }
 
 impl Lacking {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::{PgId, VtreeId};
-use mdm_api::placement::pg_index;
+use mdm_api::ids::PgId;
+use mdm_api::layout::Layout;
 use sds_api::answer::{Answer, Piece, PieceContent, StoreError};
 use sds_api::block::{BLOCK_BYTES, BlockRange, ChunkId, LayerKey};
 use sds_api::checksum::crc32c;
@@ -38,9 +38,7 @@ pub struct Source {
     pub devices: Vec<(File, Store)>,
     /// Which devices have copies of a placement group, the one to be read first.
     pub groups: BTreeMap<u32, Vec<usize>>,
-    /// Placement groups of the pool.
-    pub group_count: u32,
-    pub vtree: VtreeId,
+    pub layout: Layout,
     /// The layer that the volume writes to.
     pub layer: SnapSeq,
 }
@@ -96,8 +94,7 @@ async fn answer_all(source: Source, mut questions: mpsc::UnboundedReceiver<Quest
     let volume = Rc::new(Volume {
         devices: devices.collect(),
         groups: source.groups,
-        group_count: source.group_count,
-        vtree: source.vtree,
+        layout: source.layout,
         layer: source.layer,
         decoder: RefCell::default(),
     });
@@ -114,19 +111,18 @@ async fn answer_all(source: Source, mut questions: mpsc::UnboundedReceiver<Quest
 struct Volume {
     devices: Vec<Rc<Device>>,
     groups: BTreeMap<u32, Vec<usize>>,
-    group_count: u32,
-    vtree: VtreeId,
+    layout: Layout,
     layer: SnapSeq,
     decoder: RefCell<Decoder>,
 }
 
 impl Volume {
     async fn read(&self, index: u64, blocks: BlockRange) -> Vec<Found> {
-        let group = pg_index(self.vtree, index, self.group_count);
+        let group = self.layout.group_of(index).index;
         let Some((first, others)) = self.groups.get(&group).and_then(|copies| copies.split_first()) else {
             return vec![Found { blocks, content: None }];
         };
-        let layer = LayerKey { chunk: ChunkId { vtree: self.vtree, index }, snap_seq: self.layer };
+        let layer = LayerKey { chunk: ChunkId { vtree: self.layout.vtree(), index }, snap_seq: self.layer };
         let mut found = Vec::new();
         for Piece { blocks, content } in self.devices[*first].read(layer, blocks).await {
             match content {

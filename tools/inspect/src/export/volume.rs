@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{PgId, StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{PgId, VolumeId, VtreeId};
+use mdm_api::layout::Layout;
 use mdm_api::model;
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::replication::{Content, Member};
@@ -15,13 +16,13 @@ use sds_api::branches::Branches;
 
 use crate::trees::{Tree, Trees};
 
+const UNKNOWN_LAYOUT: &str = "the placement of these chunks matches no layout that this release supports";
+
 pub struct Volume {
     /// For people.
     pub name: String,
     pub vtree: VtreeId,
-    pub pool: StoragePoolId,
-    /// Placement groups of the pool.
-    pub group_count: u32,
+    pub layout: Layout,
     pub size_bytes: u64,
     /// What it shows: of each branch the newest layer, its own branch first. Not empty.
     pub layers: Vec<SnapSeq>,
@@ -69,8 +70,7 @@ impl Volume {
         Ok(Self {
             name: volume.name.clone(),
             vtree: volume.vtree,
-            pool: volume.pool,
-            group_count: pool.pg_count,
+            layout: Layout::of(pool, volume).context(UNKNOWN_LAYOUT)?,
             size_bytes: volume.size_bytes,
             layers,
             key_root: volume.key_root(),
@@ -78,12 +78,19 @@ impl Volume {
     }
 
     /// As the devices have it. `layers`: those that it shows; if there are none, those of the branch that began with the tree.
-    pub fn of_tree(vtree: VtreeId, layers: &[u64], trees: &Trees) -> anyhow::Result<Self> {
+    pub fn of_tree(vtree: VtreeId, layers: &[u64], band_bytes: Option<u64>, trees: &Trees) -> anyhow::Result<Self> {
         let tree: &Tree =
             trees.trees.get(&vtree).with_context(|| format!("these devices hold no data of tree {vtree}"))?;
-        let group_count = trees
-            .group_count(tree.pool)
-            .context("the placement of these chunks matches no layout that this release supports")?;
+        ensure!(band_bytes.is_none() || tree.first_group.is_some(), "tree {vtree} is striped: leave out --band");
+        let unknown =
+            if band_bytes.is_some() { "the chunks on these devices do not match this --band" } else { UNKNOWN_LAYOUT };
+        let layout = trees.layout(vtree, band_bytes).context(unknown)?;
+        if tree.first_group.is_some() && band_bytes.is_none() {
+            eprintln!(
+                "inspect: tree {vtree} is local, and the size of its bands is inferred from its data. If placement groups are \
+                 missing although you have named all devices, specify --band"
+            );
+        }
         let mut layers: Vec<SnapSeq> = layers.iter().copied().map(SnapSeq).collect();
         if layers.is_empty() {
             layers.extend(tree.newest_of(0));
@@ -99,8 +106,7 @@ impl Volume {
             "the first branch of tree {vtree} is empty: pick layers from `inspect trees` and specify them \
              with --layers"
         );
-        let (name, pool) = (format!("tree {vtree}"), tree.pool);
-        Ok(Self { name, vtree, pool, group_count, size_bytes: 0, layers, key_root: VolumeId::default() })
+        Ok(Self { name: format!("tree {vtree}"), vtree, layout, size_bytes: 0, layers, key_root: VolumeId::default() })
     }
 
     /// Applies the size given by the user. Data beyond that size must not be dropped silently.
@@ -129,10 +135,8 @@ impl Volume {
         Arc::new(Branches::of(std::iter::once(&volume)))
     }
 
-    /// The placement groups that it is in: consecutive chunks are in different ones.
+    /// The placement groups that it is in.
     pub fn groups(&self) -> impl Iterator<Item = PgId> {
-        let chunks = (self.size_bytes / CHUNK_BYTES).min(u64::from(self.group_count));
-        let index = |chunk| mdm_api::placement::pg_index(self.vtree, chunk, self.group_count);
-        (0..chunks).map(move |chunk| PgId { pool: self.pool, index: index(chunk) })
+        self.layout.used_groups(self.size_bytes).map(|(pg, _)| pg)
     }
 }

@@ -401,6 +401,7 @@ mod tests {
                 discard_off: false,
                 compression: Default::default(),
                 undecided: None,
+                local: None,
                 extra: Default::default(),
             },
             capacity_bytes: 0,

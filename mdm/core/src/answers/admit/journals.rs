@@ -15,6 +15,7 @@ use super::refuse;
 use crate::answers::alerts::remedies::device_title;
 use crate::replicated::affected::devices_removed;
 use crate::replicated::placement::{ONE, Slot, slots, targets};
+use crate::replicated::state::Holding;
 use crate::{Observed, State};
 
 const ADD_DEVICES: &str = "first add more or larger devices to the pool (`scli device add`)";
@@ -33,7 +34,8 @@ impl Pool<'_> {
     }
 
     fn check(&self, slots: &Slots, copies: u8, remedy: &str) -> Result<(), CommandError> {
-        for (id, target) in targets(slots, copies.into(), self.pool.pg_count) {
+        let local = u32::try_from(self.state.pgs.local_count(self.pool.id)).unwrap_or(u32::MAX);
+        for (id, target) in targets(slots, copies.into(), self.pool.pg_count.saturating_add(local)) {
             let Some((device, slot)) = self.state.devices().get(&id).zip(slots.get(&id)) else { continue };
             let (groups, most) = (target / ONE, self.observed.groups_max(device, slot.weight));
             if groups > most {
@@ -49,6 +51,21 @@ impl Pool<'_> {
         Ok(())
     }
 
+    /// Any device may get all groups of a new band.
+    fn check_added(&self, added: usize) -> Result<(), CommandError> {
+        let is_short = |(id, held): &(DeviceId, &Holding)| {
+            let device = &self.state.devices()[id];
+            self.state.is_fit(*id)
+                && (held.groups.len() + added) as u64 > self.observed.groups_max(device, device.size_bytes)
+        };
+        let Some((id, _)) = self.state.pgs.holdings_in(self.pool.id).filter(|_| added > 0).find(is_short) else {
+            return Ok(());
+        };
+        let message =
+            format!("The journal of {} cannot hold {added} more placement groups", device_title(self.state, id));
+        refuse(ErrorCode::TooMany, message, format!("remove local volumes, or {ADD_DEVICES}"))
+    }
+
     fn check_change(&self, copies: u8, remedy: &str, change: impl FnOnce(&mut Slots)) -> Result<(), CommandError> {
         let mut slots = slots(self.state, self.pool.id);
         if !self.has_volumes() || self.check(&slots, self.pool.copies, remedy).is_err() {
@@ -59,7 +76,7 @@ impl Pool<'_> {
     }
 }
 
-/// Checks the first volume of a pool, more copies, and the removal of devices.
+/// Checks the first volume of a pool, the groups of local volumes, more copies, and the removal of devices.
 pub(super) fn check_command(
     state: &State,
     observed: &Observed,
@@ -72,6 +89,16 @@ pub(super) fn check_command(
     {
         let remedy = format!("{ADD_DEVICES}, or create a pool with fewer groups (`--placement-groups`)");
         own(pool).check(&slots(state, pool.id), pool.copies, &remedy)?;
+    }
+    if let Admin::AddLocalVolume { storage_pool, size_bytes, band_bytes_max, .. } = command
+        && let Ok(pool) = state.find_pool_or_only(storage_pool.as_ref(), |_| true)
+    {
+        own(pool).check_added(state.new_tree_groups(pool, *band_bytes_max, *size_bytes).unwrap_or(0))?;
+    }
+    if let Admin::ResizeVolume { volume, size_bytes } = command
+        && let Ok(volume) = state.find_volume(volume)
+    {
+        own(&state.pools[&volume.pool]).check_added(state.missing_groups(volume, *size_bytes).len())?;
     }
     if let Admin::SetStoragePool { storage_pool, copies, .. } | Admin::ConfigureStoragePool { storage_pool, copies, .. } =
         command

@@ -11,7 +11,7 @@ use mdm_api::disk::DeviceGrowth;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
-use mdm_api::footprint::Footprint;
+use mdm_api::footprint::{Footprint, Use};
 use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
 use mdm_api::model::{Device, DeviceState, LIMIT_AS_IT_IS, Limits, Mdm, Volume};
@@ -189,6 +189,11 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     let command = removal::keep_spare(state, command)?;
     let footprint = command.footprint();
     check_server_feature(state, observed, &footprint)?;
+    if let Some(Ok(sdc)) = footprint.client.map(|sdc| state.find_sdc(sdc)) {
+        let mut mapped =
+            state.used_volumes(&footprint).into_iter().filter(|(_, usage)| matches!(usage, Use::Map(_) | Use::Share));
+        mapped.try_for_each(|(volume, _)| observed.versions.admit_user(state, PeerRole::Sdc(sdc.id), volume.id))?;
+    }
     jobs::check_move(state, observed, &footprint)?;
     jobs::check_key(state, observed, &footprint)?;
     removal::check_room(state, observed, &command)?;

@@ -18,7 +18,7 @@ use crate::{Observed, State};
 pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let Admin::Coding(CodingCommand::SetVolume { volume, stays_mirrored: true }) = command else { return Ok(()) };
     // The log refuses an unknown volume.
-    let Some(volume) = state.find_volume(volume).ok().filter(|own| !own.extra.stays_mirrored) else { return Ok(()) };
+    let Some(volume) = state.find_volume(volume).ok().filter(|own| own.may_be_coded()) else { return Ok(()) };
     let Some(pool) = state.storage_pools().get(&volume.pool).filter(|pool| pool.scheme().is_some()) else {
         return Ok(());
     };
@@ -53,7 +53,7 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
 fn to_mirror(state: &State, observed: &Observed, volume: &Volume, coded: u64) -> u64 {
     let uses = volume_use(state, observed);
     let used = uses.iter().filter_map(|used| Some((state.volumes().get(&used.volume)?, used.tree_bytes)));
-    let included = used.filter(|(other, _)| other.pool == volume.pool && !other.extra.stays_mirrored);
+    let included = used.filter(|(other, _)| other.pool == volume.pool && other.may_be_coded());
     let mut trees = BTreeMap::from_iter(included.map(|(other, bytes)| (other.vtree, bytes)));
     let own = trees.remove(&volume.vtree).unwrap_or(0);
     // What the other trees cannot account for belongs to those that were excluded a moment ago, and needs space too.

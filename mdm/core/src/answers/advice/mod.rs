@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::advice::{Advice, Finding, Plan, Question};
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::PgId;
 use mdm_api::ids::{DeviceId, MdmId, StoragePoolId};
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::text::{sentence, size};
@@ -369,16 +370,17 @@ impl<'a> Asked<'a> {
         (bytes > 0).then(|| Finding::new("Rebuild", text))
     }
 
-    /// Data that has fewer copies without the devices, by the average group of each pool.
+    /// Data that has fewer copies without the devices.
     fn thinned(&self) -> Thinned {
-        let mut groups: BTreeMap<StoragePoolId, Vec<usize>> = BTreeMap::new();
+        let mut groups: BTreeMap<StoragePoolId, Vec<(PgId, usize)>> = BTreeMap::new();
         for record in self.groups().filter(|record| self.copies_in(record) > 0) {
-            groups.entry(record.config.pg.pool).or_default().push(self.copies_left(record));
+            groups.entry(record.config.pg.pool).or_default().push((record.config.pg, self.copies_left(record)));
         }
         let mut thinned = Thinned::default();
         for (own, left) in self.facts.pools.iter().filter_map(|own| Some((own, groups.get(&own.pool.id)?))) {
-            let below =
-                |copies: u8| own.mirrored_bytes_in(left.iter().filter(|left| **left < copies.into()).count() as u64);
+            let below = |copies: u8| {
+                own.mirrored_bytes_in(left.iter().filter(|(_, left)| *left < copies.into()).map(|(pg, _)| *pg))
+            };
             thinned.alone += below(2);
             thinned.all += below(own.pool.copies);
         }

@@ -71,11 +71,11 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         remedies.insert(Remedy::Wait { until: Condition::Copied });
         found.push(problem(Severity::Warning, "copies_being_added", message, best(&remedies)));
     }
-    if own.without_space > 0 {
+    if !own.without_space.is_empty() {
         let message = format!(
             "Copying has stopped to keep space for writes: {} of {total} placement groups need a copy, about {} in all",
-            own.without_space,
-            size(own.bytes_in(own.without_space))
+            own.without_space.len(),
+            size(own.bytes_in(own.without_space.iter().copied()))
         );
         found.push(problem(Severity::Warning, "copies_wait_for_space", message, vec![own.more_space()]));
     }

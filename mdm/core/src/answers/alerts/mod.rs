@@ -19,6 +19,7 @@ mod jobs;
 mod journals;
 mod layout;
 mod load;
+mod local;
 mod nvme;
 mod paths;
 mod protection;
@@ -192,6 +193,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(hosts::check(state, view));
     manual.extend(upgrade::check(state, view));
     manual.extend(layout::check(facts));
+    manual.extend(facts.pools.iter().flat_map(|own| local::check(facts, own)));
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
     let all = all.into_iter().map(|problem| space::choose_what_to_free(facts, problem));

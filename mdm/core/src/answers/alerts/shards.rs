@@ -21,7 +21,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
             none if none.is_empty() => "; no volume uses them".to_owned(),
             volumes => format!(": {}", effect(volumes)),
         };
-        format!("{} of {} placement groups {condition}{effect}", groups.len(), state.pgs.count_in(own.pool.id))
+        format!("{} of {} placement groups {condition}{effect}", groups.len(), state.pgs.striped_count(own.pool.id))
     };
     let problem = |severity, code, message, remedies| {
         Problem::new(facts, severity, code, format!("storage pool {}", own.pool.name), message, remedies)

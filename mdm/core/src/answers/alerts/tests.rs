@@ -4,6 +4,7 @@ mod file_systems;
 mod gains;
 mod hosts;
 mod journals;
+mod local;
 mod reports;
 mod size;
 

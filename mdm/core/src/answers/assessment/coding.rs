@@ -83,7 +83,7 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
     if of_pool(&facts.troubled_rows, pool.id).iter().any(is_closed) {
         return Some(CodingPause::Shards);
     }
-    if state.pgs.shards().row_count(pool.id, scheme) < state.pgs.count_in(pool.id) as u64 {
+    if state.pgs.shards().row_count(pool.id, scheme) < state.pgs.striped_count(pool.id) as u64 {
         return Some(CodingPause::NoRow);
     }
     is_refused.then_some(())?;

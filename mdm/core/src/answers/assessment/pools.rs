@@ -17,8 +17,9 @@ use super::causes::fix_link;
 use super::rows::RowFacts;
 use super::{Facts, coding};
 use crate::observed::groups::TAKEOVER_MS;
+use crate::observed::local::LocalBytes;
 use crate::observed::room::{CopySpace, coded_bytes, data_bytes, fits, needs_target, room, saved_by_coding};
-use crate::planning::reconcile::balance;
+use crate::planning::reconcile::{balance, local};
 use crate::replicated::state::{FaultUnit, PgRecord, of_pool};
 
 /// Advised space brings a pool down to this level, and adds at least a tenth.
@@ -65,8 +66,8 @@ pub(crate) struct PoolFacts<'a> {
     pub(crate) degraded: Affected,
     /// Groups that need one more copy, also for a removal or a higher number of copies.
     pub(crate) lacking: Affected,
-    /// How many of these find no space for it.
-    pub(crate) without_space: u64,
+    /// Those of them that find no space for it.
+    pub(crate) without_space: Vec<PgId>,
     /// Some of them wait for a stopped server only for a minute: another device can take the copy.
     pub(crate) is_rebuilt_later: bool,
     /// Devices on which writes wait for space, and their groups.
@@ -86,6 +87,7 @@ pub(crate) struct PoolFacts<'a> {
     saved_by_coding: u64,
     /// Its coded data, counted once.
     coded_bytes: u64,
+    local: &'a LocalBytes,
     has_progress: bool,
     /// Copies are moving to other devices.
     is_rebalancing: bool,
@@ -93,8 +95,8 @@ pub(crate) struct PoolFacts<'a> {
 
 /// What is computed for a pool only if a group needs a new place for a copy.
 #[derive(Default)]
-struct Targets {
-    space: OnceCell<CopySpace>,
+struct Targets<'a> {
+    space: OnceCell<CopySpace<'a>>,
     /// How each fault unit with a troubled device becomes a target again, the best remedy first.
     returns: OnceCell<BTreeSet<(Remedy, FaultUnit)>>,
 }
@@ -124,7 +126,7 @@ impl<'a> PoolFacts<'a> {
             degraded: Affected::default(),
             lacking: Affected::default(),
             unconfirmed: 0,
-            without_space: 0,
+            without_space: Vec::new(),
             is_rebuilt_later: false,
             full_devices: BTreeSet::new(),
             full: BTreeSet::new(),
@@ -134,6 +136,7 @@ impl<'a> PoolFacts<'a> {
             failures_survived: None,
             coded_bytes: coded_bytes(facts.survey, pool),
             saved_by_coding: saved_by_coding(facts.survey, pool),
+            local: &facts.view.observed.local,
             is_rebalancing: troubled.iter().any(|record| record.replacing.is_some()),
             has_progress: facts.view.observed.is_copying(pool.id, facts.view.now),
         };
@@ -144,7 +147,7 @@ impl<'a> PoolFacts<'a> {
         own
     }
 
-    fn classify(&mut self, facts: &Facts<'_>, targets: &Targets, record: &PgRecord) {
+    fn classify(&mut self, facts: &Facts<'a>, targets: &Targets<'a>, record: &PgRecord) {
         let (state, observed, config) = (facts.state, facts.view.observed, &record.config);
         let says = |device, flag: fn(&DeviceReport) -> bool| facts.survey.report(device).is_some_and(flag);
         let Some(primary) = config.primary.filter(|primary| observed.stalled().get(primary) != Some(&true)) else {
@@ -176,7 +179,7 @@ impl<'a> PoolFacts<'a> {
             return;
         }
         let space = needs_target(state, observed, self.pool, record).then(|| self.space(facts, targets));
-        self.without_space += u64::from(space.is_some_and(|space| space.is_awaited_by(state, record)));
+        self.without_space.extend(space.filter(|space| space.is_awaited_by(state, record)).map(|_| config.pg));
         // A pause does not hold back data with a single copy.
         let pause = self.pause().filter(|_| config.isr.len() > 1);
         let remedy = self.obstacle(facts, targets, record, primary).or(pause).unwrap_or(COPYING);
@@ -198,7 +201,13 @@ impl<'a> PoolFacts<'a> {
     }
 
     /// What must happen before a group gets its next copy. `None`: the system makes it automatically.
-    fn obstacle(&self, facts: &Facts<'_>, targets: &Targets, record: &PgRecord, primary: DeviceId) -> Option<Remedy> {
+    fn obstacle(
+        &self,
+        facts: &Facts<'a>,
+        targets: &Targets<'a>,
+        record: &PgRecord,
+        primary: DeviceId,
+    ) -> Option<Remedy> {
         let (state, causes) = (facts.state, &facts.causes);
         let cause = |device| {
             let own = causes.devices.get(&device).copied();
@@ -242,7 +251,7 @@ impl<'a> PoolFacts<'a> {
         self.pool.paused_until_s.map(|_| Remedy::ResumeRebuild { pool: self.pool.id })
     }
 
-    fn space<'t>(&self, facts: &Facts<'_>, targets: &'t Targets) -> &'t CopySpace {
+    fn space<'t>(&self, facts: &Facts<'a>, targets: &'t Targets<'a>) -> &'t CopySpace<'a> {
         targets.space.get_or_init(|| CopySpace::of(facts.view.observed, facts.survey, self.pool))
     }
 
@@ -277,7 +286,7 @@ impl<'a> PoolFacts<'a> {
         let obstacles = outages.chain(self.lacking.remedies.iter().copied()).chain(self.pause());
         let first = obstacles.filter(|remedy| !matches!(remedy, Remedy::AddSpace { .. } | Remedy::Wait { .. })).min();
         let even = fits(facts.state, self.pool, |device| !facts.causes.devices.contains_key(&device));
-        let is_enough = self.without_space == 0 && self.data_bytes <= even / 100 * RELIEVED_PERCENT;
+        let is_enough = self.without_space.is_empty() && self.data_bytes <= even / 100 * RELIEVED_PERCENT;
         match first {
             None if is_enough && self.will_rebalance(facts) => {
                 vec![self.broken_link(facts).unwrap_or(Remedy::Wait { until: Condition::Rebalanced })]
@@ -298,7 +307,10 @@ impl<'a> PoolFacts<'a> {
         let space = LazyCell::new(|| CopySpace::of(observed, facts.survey, self.pool));
         let may_receive =
             |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && space.has_space(device);
-        self.is_rebalancing || self.lacking.groups.is_empty() && balance::has_move(state, self.pool, may_receive)
+        let is_relieved = |device: &DeviceId| local::relieves(observed, facts.survey, self.pool, *device);
+        self.is_rebalancing
+            || self.full_devices.iter().any(is_relieved)
+            || self.lacking.groups.is_empty() && balance::has_move(state, self.pool, may_receive)
     }
 
     /// Uncompressed, not coded, and without reservations.
@@ -307,16 +319,22 @@ impl<'a> PoolFacts<'a> {
         self.data_bytes.saturating_sub(self.capacity.reserved_bytes) + saved + self.saved_by_coding
     }
 
-    /// The data in so many average groups, each byte counted once.
-    pub(crate) fn bytes_in(&self, groups: u64) -> u64 {
-        let bytes = u128::from(self.written_bytes()) * u128::from(groups) / u128::from(self.pool.pg_count.max(1));
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+    /// The data in these groups, each byte counted once. Striped groups count as average ones.
+    pub(crate) fn bytes_in(&self, groups: impl Iterator<Item = PgId>) -> u64 {
+        self.part_of(self.written_bytes(), groups)
     }
 
     /// The same without coded data.
-    pub(crate) fn mirrored_bytes_in(&self, groups: u64) -> u64 {
-        let coded = u128::from(self.coded_bytes) * u128::from(groups) / u128::from(self.pool.pg_count.max(1));
-        self.bytes_in(groups).saturating_sub(u64::try_from(coded).unwrap_or(u64::MAX))
+    pub(crate) fn mirrored_bytes_in(&self, groups: impl Iterator<Item = PgId>) -> u64 {
+        self.part_of(self.written_bytes().saturating_sub(self.coded_bytes), groups)
+    }
+
+    fn part_of(&self, all_bytes: u64, groups: impl Iterator<Item = PgId>) -> u64 {
+        let (local, striped): (Vec<_>, Vec<_>) = groups.partition(|pg| pg.is_local());
+        let striped_bytes = all_bytes.saturating_sub(self.local.of_pool(self.pool.id).bytes);
+        let bytes = u128::from(striped_bytes) * striped.len() as u128 / u128::from(self.pool.pg_count.max(1));
+        let of_local = local.into_iter().map(|pg| u128::from(self.local.of_group(pg)));
+        u64::try_from(bytes + of_local.sum::<u128>()).unwrap_or(u64::MAX)
     }
 
     pub(super) fn safety(&self) -> Safety {
@@ -338,9 +356,10 @@ impl<'a> PoolFacts<'a> {
         let mut own =
             PoolAssessment { pool: self.pool.id, data_bytes: self.written_bytes(), ..PoolAssessment::default() };
         let has_all_copies = |pg: &&PgId| !self.unserved.groups.contains(pg) && !self.degraded.groups.contains(pg);
-        let short_of_shards = self.rows.degraded.groups.iter().filter(has_all_copies).count();
-        own.incomplete_groups = (self.unserved.groups.len() + self.degraded.groups.len() + short_of_shards) as u64;
-        own.incomplete_bytes = self.bytes_in(own.incomplete_groups);
+        let short_of_shards = self.rows.degraded.groups.iter().filter(has_all_copies);
+        let incomplete = self.unserved.groups.iter().chain(&self.degraded.groups).chain(short_of_shards).copied();
+        own.incomplete_groups = incomplete.clone().count() as u64;
+        own.incomplete_bytes = self.bytes_in(incomplete);
         own.is_copying = self.has_progress && (needs.is_none() || lacking.contains(&COPYING));
         own.copying_needs = needs.or(self.pause());
         (own.coding, own.failures_survived) = (self.coding, self.failures_survived);

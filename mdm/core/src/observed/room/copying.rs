@@ -1,89 +1,112 @@
 //! Which devices of a pool have space for one more copy of a group, and which groups find none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::model::StoragePool;
 use mdm_api::space::Use;
 
-use super::{copy_bytes, usable_bytes, used_bytes};
+use super::{Levels, striped_bytes, usable_bytes, used_bytes};
 use crate::observed::Observed;
-use crate::observed::survey::Survey;
+use crate::observed::local::LocalBytes;
+use crate::observed::survey::{Row, Survey};
 use crate::replicated::placement::Slot;
 use crate::replicated::state::{FaultUnit, PgRecord, State};
 
 /// The space that is left for new copies, after those in progress.
-pub(crate) struct CopySpace {
-    /// What a copy of an average group takes.
+pub(crate) struct CopySpace<'a> {
+    /// What a copy of an average striped group takes.
     pub(crate) group_bytes: u64,
+    local: &'a LocalBytes,
+    /// `None` in a pool without local groups.
+    levels: Option<Levels>,
     /// Bytes below the limit for copies. Devices beyond it are left out.
     left: BTreeMap<DeviceId, u64>,
-    /// Fault units with a device that works, and those where such a device has space.
-    working: BTreeSet<FaultUnit>,
-    with_space: BTreeSet<FaultUnit>,
+    /// Fault units with a device that works, each with the most that is left on such a device.
+    working: BTreeMap<FaultUnit, Option<u64>>,
 }
 
-impl CopySpace {
-    pub(crate) fn of(observed: &Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
-        let group_bytes = copy_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
+impl<'a> CopySpace<'a> {
+    pub(crate) fn of(observed: &'a Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
+        let group_bytes = striped_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
+        let levels = (survey.state().pgs.local_count(pool.id) > 0).then(|| Levels::of(observed, survey, pool));
         let mut space =
-            Self { group_bytes, left: BTreeMap::new(), working: BTreeSet::new(), with_space: BTreeSet::new() };
-        let (rows, slots): (Vec<_>, Vec<Slot>) =
+            Self { group_bytes, local: &observed.local, levels, left: BTreeMap::new(), working: BTreeMap::new() };
+        let (rows, slots): (Vec<&Row<'_>>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
         for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Use::Copy)) {
-            let taken = used_bytes(row).unwrap_or_default().saturating_add(row.new_copies.saturating_mul(group_bytes));
-            if let Some(left) = usable.checked_sub(taken)
+            let local = space.levels.as_ref().map_or(0, |levels| levels.incoming(row.id));
+            let coming = row.striped.new.saturating_mul(group_bytes).saturating_add(local);
+            if let Some(left) = usable.checked_sub(used_bytes(row).unwrap_or_default().saturating_add(coming))
                 && !row.report.is_some_and(|report| report.full || report.nearly_full || report.copies_wait)
             {
                 space.left.insert(row.id, left);
             }
             let is_in_service = row.is_fit && row.sds.is_some_and(|sds| sds.maintenance.is_none());
             if is_in_service && !observed.stalled().contains_key(&row.id) {
-                space.working.insert(slot.unit);
-                space.with_space.extend(space.has_space(row.id).then_some(slot.unit));
+                let most = space.working.entry(slot.unit).or_default();
+                *most = space.left.get(&row.id).copied().max(*most);
             }
         }
         space
     }
 
-    /// True if one more copy fits on the device.
+    /// What one copy of a group takes.
+    pub(crate) fn bytes_of(&self, pg: PgId) -> u64 {
+        if pg.is_local() { self.local.of_group(pg) } else { self.group_bytes }
+    }
+
+    /// True if one more copy of a striped group fits on the device.
     pub(crate) fn has_space(&self, device: DeviceId) -> bool {
         self.left.get(&device).is_some_and(|left| *left >= self.group_bytes)
     }
 
+    /// True if a copy of this group fits on the device.
+    pub(crate) fn fits(&self, pg: PgId, device: DeviceId) -> bool {
+        self.left.get(&device).is_some_and(|left| *left >= self.bytes_of(pg))
+    }
+
     /// Counts in a copy that was just planned.
-    pub(crate) fn take(&mut self, device: DeviceId) {
+    pub(crate) fn take(&mut self, pg: PgId, device: DeviceId) {
+        let bytes = self.bytes_of(pg);
         if let Some(left) = self.left.get_mut(&device) {
-            *left = left.saturating_sub(self.group_bytes);
+            *left = left.saturating_sub(bytes);
         }
+        self.levels.iter_mut().for_each(|levels| levels.add(device, bytes));
+    }
+
+    /// The same for a copy that takes the place of another one.
+    pub(crate) fn take_move(&mut self, pg: PgId, from: DeviceId, to: DeviceId) {
+        let bytes = self.bytes_of(pg);
+        self.take(pg, to);
+        self.levels.iter_mut().for_each(|levels| levels.remove(from, bytes));
+    }
+
+    /// `None` in a pool without local groups.
+    pub(crate) fn levels(&self) -> Option<&Levels> {
+        self.levels.as_ref()
     }
 
     /// True if only a lack of space keeps a group that [needs a target](needs_target) from getting one.
     pub(crate) fn is_awaited_by(&self, state: &State, record: &PgRecord) -> bool {
-        has_free_unit(&self.working, state, record) && !self.has_target(state, record)
+        self.working.keys().any(|unit| is_free(*unit, state, record)) && !self.has_target(state, record)
     }
 
     /// True if a device could take the group's next copy now.
     pub(crate) fn has_target(&self, state: &State, record: &PgRecord) -> bool {
-        has_free_unit(&self.with_space, state, record)
+        self.targets(state, record).next().is_some()
     }
 
     /// The fault units of these devices.
     pub(crate) fn targets<'s>(&'s self, state: &'s State, record: &'s PgRecord) -> impl Iterator<Item = FaultUnit> {
-        free_units(&self.with_space, state, record)
+        let bytes = self.bytes_of(record.config.pg);
+        let with_space = self.working.iter().filter(move |(_, most)| **most >= Some(bytes)).map(|(unit, _)| *unit);
+        with_space.filter(|unit| is_free(*unit, state, record))
     }
 }
 
-fn free_units<'s>(
-    units: &'s BTreeSet<FaultUnit>,
-    state: &'s State,
-    record: &'s PgRecord,
-) -> impl Iterator<Item = FaultUnit> {
-    units.iter().copied().filter(|unit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit)))
-}
-
-fn has_free_unit(units: &BTreeSet<FaultUnit>, state: &State, record: &PgRecord) -> bool {
-    free_units(units, state, record).next().is_some()
+fn is_free(unit: FaultUnit, state: &State, record: &PgRecord) -> bool {
+    state.staying_isr(record).all(|device| state.fault_unit(device) != Some(unit))
 }
 
 /// True if the group lacks a copy, and none is being made. Ask this first: a [`CopySpace`] takes a pass over all devices.

@@ -160,8 +160,12 @@ pub(crate) fn coding_figures(survey: &Survey<'_>, pool: &StoragePool) -> Option<
 /// How large [`super::data_bytes`] may be for copying to place it on these devices, with the present mix of copies and shards. 0 if
 /// they are in too few fault units.
 pub(crate) fn holds_mix(survey: &Survey<'_>, devices: &[Slot], pool: &StoragePool) -> u64 {
-    if survey.widest_row(pool.id) == 0 {
-        return holds(devices, pool, Use::Copy);
-    }
-    Mix::of(survey, pool).limit(devices, pool)
+    let even = match survey.widest_row(pool.id) {
+        0 => holds(devices, pool, Use::Copy),
+        _ => Mix::of(survey, pool).limit(devices, pool),
+    };
+    // A device holds whole groups, so it may leave the space of the largest one unused. Not if it holds all of them.
+    let (count, copies) = (devices.len() as u64, u64::from(pool.copies.max(1)));
+    let (largest, _) = survey.local(pool.id).largest;
+    even.saturating_sub(if count > copies { largest.saturating_mul(count) / copies } else { 0 })
 }

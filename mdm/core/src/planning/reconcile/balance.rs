@@ -1,4 +1,4 @@
-//! Evening out what devices hold, after one was added, grew or became slow. Only in pools where nothing is missing, and only a few
+//! Evening out the striped groups that devices hold, after one was added, grew or became slow. Only in pools where nothing is missing, and only a few
 //! groups at a time: redundancy first. Groups that wait for space do not stop it, since an even pool has more space for them.
 
 use std::cell::{LazyCell, RefCell};
@@ -19,29 +19,24 @@ use crate::replicated::state::{FaultUnit, PgRecord, State};
 
 /// Moves to begin.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Command> {
-    // What cannot be reached from everywhere, or is full, would be given up again and again.
-    let cut_off = observed.cut_off_servers(timing.rebuild_grace_ms);
-    let is_free = |device| {
-        state.sds_of(device).is_some_and(|sds| !cut_off.contains(&sds.id))
-            && observed.full_at(device, timing.rebuild_grace_ms).is_none()
-    };
-    let may = |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && is_free(device);
+    let may = receivers(state, observed, timing);
     let (mut updates, mut unwhole) = (Vec::new(), state.unsettled_pgs());
-    unwhole.retain(|record| !is_whole(state, record));
+    // Local copies make way for these moves, and hold up none.
+    unwhole.retain(|record| !(is_whole(state, record) || record.config.pg.is_local() && is_moving(record)));
     let survey = LazyCell::new(|| Survey::of(state, observed));
     for pool in unpaused(state) {
         let space = LazyCell::new(|| RefCell::new(CopySpace::of(observed, &survey, pool)));
         let own = unwhole.iter().copied().filter(|record| record.config.pg.pool == pool.id);
-        let is_moving =
-            |record: &&PgRecord| record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from));
         let lacks_target = |record: &&PgRecord| needs_target(state, observed, pool, record);
         // During a rebuild, the first group settles it.
-        if !own.clone().all(|record| is_moving(&record) || lacks_target(&record)) {
+        if !own.clone().all(|record| is_moving(record) || lacks_target(&record)) {
             continue;
         }
         let is_waiting = |record: &&PgRecord| lacks_target(record) && space.borrow().is_awaited_by(state, record);
         let (waiting, others): (Vec<&PgRecord>, Vec<&PgRecord>) = own.partition(is_waiting);
-        if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(pool.id).min(BALANCE_MOVES_MAX) {
+        if !others.iter().copied().all(is_moving)
+            || others.len() >= state.pgs.striped_count(pool.id).min(BALANCE_MOVES_MAX)
+        {
             continue;
         }
         // While copies wait for space, a lost device has no share: the others must make room for its copies.
@@ -56,7 +51,7 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
             }) else {
                 break;
             };
-            space.borrow_mut().take(found.to);
+            space.borrow_mut().take(found.pg, found.to);
             moving.insert(found.pg);
             let Some(epoch) = state.pg(found.pg).map(|config| config.epoch) else { break };
             let kind = PgUpdateKind::AddLearner { device: found.to, replaces: Some(found.from) };
@@ -64,6 +59,22 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
         }
     }
     batch(updates)
+}
+
+/// Tells the devices to which a copy may move. What cannot be reached from everywhere, or is full, would be given up again and again.
+pub(super) fn receivers(state: &State, observed: &Observed, timing: &Timing) -> impl Fn(DeviceId) -> bool {
+    let cut_off = observed.cut_off_servers(timing.rebuild_grace_ms);
+    move |device| {
+        observed.is_well(state, device)
+            && !state.is_in_maintenance(device)
+            && state.sds_of(device).is_some_and(|sds| !cut_off.contains(&sds.id))
+            && observed.full_at(device, timing.rebuild_grace_ms).is_none()
+    }
+}
+
+/// True if a copy that is in sync is on its way to another device.
+pub(super) fn is_moving(record: &PgRecord) -> bool {
+    record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from))
 }
 
 /// True if there is nothing to move, whatever is observed. A move that waits for space must be tried again.
@@ -80,7 +91,9 @@ pub(crate) fn has_move(state: &State, pool: &StoragePool, may_receive: impl Fn(D
 /// The slow devices of a pool that still have copies to give away.
 fn evacuated(state: &State, pool: &StoragePool) -> BTreeSet<DeviceId> {
     let slow = state.devices.briefs().iter().filter(|device| device.is_slow && device.pool == pool.id);
-    let has_copies = |device: &DeviceId| state.is_evacuated(*device) && state.pgs.naming(*device).next().is_some();
+    let has_copies = |device: &DeviceId| {
+        state.is_evacuated(*device) && state.pgs.naming(*device).any(|own| !own.config.pg.is_local())
+    };
     slow.map(|device| device.id).filter(has_copies).collect()
 }
 
@@ -110,6 +123,9 @@ fn unpaused(state: &State) -> impl Iterator<Item = &StoragePool> {
 
 fn members<'a>(state: &'a State, pool: &StoragePool) -> impl Iterator<Item = (PgId, &'a [DeviceId])> + Clone {
     // A move could choose the device of a newer copy, and would be refused again and again.
-    let movable = state.pgs_of(pool.id).filter(|record| record.config.extra.kept.iter().all(|kept| !kept.is_newer));
+    let movable = state
+        .pgs
+        .within(PgId::striped(pool.id))
+        .filter(|record| record.config.extra.kept.iter().all(|kept| !kept.is_newer));
     movable.map(|record| (record.config.pg, record.config.isr.as_slice()))
 }

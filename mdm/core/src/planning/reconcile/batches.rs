@@ -9,6 +9,7 @@ use mdm_api::ids::{StoragePoolId, VolumeId};
 use mdm_api::model::{NAME_LABELS, Volume};
 
 use crate::observed::file_systems;
+use crate::observed::groups::Fenced;
 use crate::observed::runners::Next;
 use crate::planning::applications::{Application, applications};
 use crate::planning::jobs::{POLICY_JOBS_PER_RUNNER_MAX, Planner};
@@ -122,7 +123,7 @@ struct Survey<'a> {
     queued: BTreeMap<VolumeId, bool>,
     moved: BTreeSet<VolumeId>,
     busy: BTreeSet<VolumeId>,
-    is_responsive: BTreeMap<StoragePoolId, bool>,
+    fenced: Fenced,
     /// The pools in which the policy has incomplete snapshots. It holds the writes of one batch at a time there.
     taking: BTreeSet<StoragePoolId>,
     blocked: Vec<(VolumeId, String)>,
@@ -138,7 +139,7 @@ impl<'a> Survey<'a> {
             queued: record.queue.iter().map(|queued| (queued.volume, queued.is_retry)).collect(),
             moved: state.active_jobs().flat_map(|job| job.parts()).map(|part| part.volume).collect(),
             busy: backups.map(|job| job.volume).collect(),
-            is_responsive: BTreeMap::new(),
+            fenced: Fenced::default(),
             taking: record.taking.keys().filter_map(|snapshot| Some(state.volumes.get(snapshot)?.pool)).collect(),
             blocked: Vec::new(),
         }
@@ -146,9 +147,7 @@ impl<'a> Survey<'a> {
 
     fn readiness(&mut self, volume: &Volume) -> Readiness {
         let planner = self.planner;
-        let is_responsive =
-            *self.is_responsive.entry(volume.pool).or_insert_with(|| planner.is_responsive(volume.pool));
-        if !is_responsive || self.moved.contains(&volume.id) {
+        if !planner.is_responsive(&mut self.fenced, volume) || self.moved.contains(&volume.id) {
             return Readiness::Away;
         }
         if volume.cut.is_some() || self.busy.contains(&volume.id) || self.taking.contains(&volume.pool) {

@@ -1,9 +1,10 @@
-//! Ancestors of volumes: a branch leaves their lists when every primary of the pool has moved its data to an older one.
+//! Ancestors of volumes: a branch leaves their lists when every primary of their groups has moved its data to an older one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use mdm_api::control::EmptiedBranches;
-use mdm_api::ids::{SdsId, StoragePoolId, VtreeId};
+use mdm_api::ids::{PgId, SdsId, StoragePoolId, VtreeId};
 use mdm_api::model::Volume;
 
 use crate::observed::Observed;
@@ -21,10 +22,13 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
     for volume in state.volumes().values().filter(|volume| reported.contains(&volume.vtree)) {
         trees.entry((volume.pool, volume.vtree)).or_default().push(volume);
     }
-    let mut pools = BTreeMap::new();
+    let mut ranges = BTreeMap::new();
     let mut commands = Vec::new();
-    for ((pool, vtree), volumes) in trees {
-        let Some(reports) = pools.entry(pool).or_insert_with(|| reports(state, observed, pool)) else { continue };
+    for ((_, vtree), volumes) in trees {
+        let range = state.range_of(volumes[0]);
+        let Some(reports) = ranges.entry(range.start).or_insert_with(|| reports(state, observed, range)) else {
+            continue;
+        };
         let by_server = reports.values().map(|all| {
             let own = all.iter().filter(|emptied| emptied.vtree == vtree);
             own.flat_map(|emptied| branches(&volumes, emptied)).collect::<BTreeSet<u64>>()
@@ -36,17 +40,14 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
     commands
 }
 
-/// What the primaries of all groups of a pool report. `None`: a group has no active primary, or one reports nothing.
+/// What the primaries of all groups of a layout report. `None`: a group has no active primary, or one reports nothing.
 fn reports<'a>(
     state: &State,
     observed: &'a Observed,
-    pool: StoragePoolId,
+    range: Range<PgId>,
 ) -> Option<BTreeMap<SdsId, &'a [EmptiedBranches]>> {
-    if state.pgs.unled_in(pool).next().is_some() {
-        return None;
-    }
     let mut reports = BTreeMap::new();
-    for (record, _) in state.pgs.last_appointed(pool) {
+    for record in state.pgs.deciding(range) {
         observed.active_through(state, record)?;
         let sds = state.sds_of(record.config.primary?)?.id;
         let heartbeat = observed.heartbeat_of(sds, record.config.primary_incarnation);

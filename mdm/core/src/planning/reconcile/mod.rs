@@ -19,6 +19,7 @@ pub mod garbage;
 pub mod growth;
 pub mod jobs;
 pub mod journals;
+pub(crate) mod local;
 pub mod maintenance;
 pub mod pause;
 mod policies;
@@ -63,6 +64,7 @@ pub struct Reconcilers {
     /// What a look at the whole state has found, if the state has not changed since.
     seen: Option<Seen>,
     rows: rows::Rows,
+    local: local::LocalMoves,
     erasures: erasure::Erasures,
     /// The next call leaves out what can wait for a tick.
     is_short_of_time: bool,
@@ -157,6 +159,7 @@ impl Reconcilers {
             return commands;
         }
         commands.extend(self.rows.propose(state, observed, timing, now));
+        commands.extend(self.local.propose(state, observed, timing, now));
         if self.branches_at.is_none_or(|at| now.ms_since(at) >= BRANCHES_REST_MS) {
             self.branches_at = Some(now);
             commands.extend(branches::propose(state, observed));

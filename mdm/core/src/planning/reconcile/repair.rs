@@ -9,6 +9,7 @@
 //! A copy is made only where it leaves space for writes. If clients fill that space meanwhile, incomplete copies are deleted.
 
 use std::cell::OnceCell;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use mdm_api::control::ResyncReport;
@@ -84,10 +85,10 @@ struct View<'a> {
     reports: BTreeMap<PgId, &'a ResyncReport>,
     tables: BTreeMap<StoragePoolId, PoolTable>,
     survey: OnceCell<Survey<'a>>,
-    spaces: BTreeMap<StoragePoolId, CopySpace>,
+    spaces: BTreeMap<StoragePoolId, CopySpace<'a>>,
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
     /// The next step of a group: one at a time, since each changes its epoch.
     fn step(&mut self, record: &PgRecord) -> Option<PgUpdateKind> {
         let is_crowded =
@@ -146,12 +147,16 @@ impl View<'_> {
     }
 
     /// Of one copy too many without a plan the one that goes, never the primary: one that shares its fault unit, or else the one on the
-    /// device that has the most too many.
+    /// device that has the most too many, or for a local group on the fullest.
     fn surplus(&mut self, record: &PgRecord) -> Option<DeviceId> {
-        let (state, pool) = (self.state, record.config.pg.pool);
-        let table = self.tables.entry(pool).or_insert_with(|| PoolTable::of(state, pool));
+        let (state, pg) = (self.state, record.config.pg);
         let others = state.counted_isr(record).filter(|device| Some(*device) != record.config.primary);
         let is_alone = |device: DeviceId| state.is_separate(record, device);
+        if pg.is_local() {
+            let levels = self.space(pg.pool)?.levels()?;
+            return others.min_by_key(|device| (is_alone(*device), Reverse(levels.fill_with(*device, 0)), *device));
+        }
+        let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
         let device = others.min_by_key(|device| (is_alone(*device), table.deficit(*device), *device))?;
         table.unplace(device);
         Some(device)
@@ -237,25 +242,36 @@ impl View<'_> {
         let taken: Vec<FaultUnit> = stays.filter_map(|device| state.fault_unit(device)).collect();
         let is_only_slow = |own: &DeviceId| state.is_slow(*own) && self.can_take_copy(record, *own);
         let has_slow_copy = record.config.learners.iter().any(is_only_slow);
-        let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
+        self.space(pg.pool)?;
         let (observed, grace_ms) = (self.observed, self.timing.rebuild_grace_ms);
-        let (pool, survey) =
-            (state.storage_pools().get(&pg.pool)?, self.survey.get_or_init(|| Survey::of(state, observed)));
-        let space = self.spaces.entry(pg.pool).or_insert_with(|| CopySpace::of(observed, survey, pool));
+        let space = self.spaces.get_mut(&pg.pool)?;
         let is_able =
-            |device| space.has_space(device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
+            |device| space.fits(pg, device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
         let may =
             |device: DeviceId| is_able(device) && !record.config.names(device) && !record.config.keeps_newer(device);
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.heard_within_ms();
-        let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);
+        let mut choose = |may: &dyn Fn(DeviceId) -> bool| {
+            if pg.is_local() {
+                return space.levels()?.emptiest(&taken, may);
+            }
+            let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
+            table.choose(&taken, mix(u64::from(pg.index)), may)
+        };
         // One that is slow or was stuck lately is better than none. But slowness alone moves no copy to another slow device.
         let is_better_than_none =
             |device| !(stuck_at(device).is_some_and(is_stuck) || has_slow_copy && state.is_slow(device));
         let chosen = choose(&|device| may(device) && stuck_at(device).is_none() && !state.is_slow(device))
             .or_else(|| choose(&|device| may(device) && is_better_than_none(device)))?;
-        space.take(chosen);
+        space.take(pg, chosen);
         Some(chosen)
+    }
+
+    fn space(&mut self, pool: StoragePoolId) -> Option<&CopySpace<'a>> {
+        let (state, observed) = (self.state, self.observed);
+        let (record, survey) =
+            (state.storage_pools().get(&pool)?, self.survey.get_or_init(|| Survey::of(state, observed)));
+        Some(self.spaces.entry(pool).or_insert_with(|| CopySpace::of(observed, survey, record)))
     }
 
     /// True if the group counts on this learner.

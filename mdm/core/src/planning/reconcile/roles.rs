@@ -1,4 +1,4 @@
-//! Evening out who leads. Damped: a few moves at a time, only of whole groups, only to servers that have been steady, and
+//! Evening out who leads striped groups. Damped: a few moves at a time, only of whole groups, only to servers that have been steady, and
 //! only where it makes a difference: a role that moves is a short pause for its group, even as a planned move, in which the
 //! primary drains and hands over by itself.
 
@@ -47,14 +47,14 @@ fn uneven_groups(state: &State, pool: &StoragePool) -> Vec<PgId> {
     }
     let mut least_in_group = vec![most; pool.pg_count as usize];
     for holding in holdings.iter().filter(|holding| is_worth_a_move(most, holding.excess_roles)) {
-        for pg in &holding.groups {
+        for pg in holding.striped_groups() {
             least_in_group[pg.index as usize] = least_in_group[pg.index as usize].min(holding.excess_roles);
         }
     }
     let mut uneven = Vec::new();
     for holding in holdings.iter().filter(|holding| is_worth_a_move(holding.excess_roles, least)) {
         let is_uneven = |pg: &&PgId| is_worth_a_move(holding.excess_roles, least_in_group[pg.index as usize]);
-        uneven.extend(holding.groups.iter().filter(is_uneven));
+        uneven.extend(holding.striped_groups().filter(is_uneven));
     }
     uneven.sort();
     uneven.dedup();

@@ -102,7 +102,7 @@ impl Rows {
         for pool in pools {
             let mut planner = Planner::new(state, observed, (timing, now), pool, self.counted.remove(&pool.id));
             let first = from.max(PgId { pool: pool.id, index: 0 });
-            for (pg, record) in state.pgs.range(first..=PgId { pool: pool.id, index: u32::MAX }) {
+            for (pg, record) in state.pgs.range(first..PgId::striped(pool.id).end) {
                 if visited == GROUPS_AT_ONCE || updates.len() == PG_UPDATES_MAX || weighed >= WEIGHED_AT_ONCE {
                     self.next = Some(*pg);
                     break;

@@ -10,7 +10,7 @@ use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::model::Volume;
 
 use crate::observed::Observed;
-use crate::observed::groups::pool_through;
+use crate::observed::groups::Fenced;
 use crate::replicated::command::{Command, LeaderCommand};
 use crate::replicated::limits::SNAPSHOT_HOLD_MS;
 use crate::replicated::state::State;
@@ -18,6 +18,7 @@ use crate::replicated::state::State;
 /// Snapshots that are complete, and those for which writes have been held long enough.
 pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
     let under_way: BTreeSet<Revision> = state.volumes.transient().filter_map(|volume| volume.cut).collect();
+    let mut fenced = Fenced::default();
     let decide = |taken: Revision| {
         let volumes: Vec<&Volume> = state.volumes.transient().filter(|volume| volume.cut == Some(taken)).collect();
         let is_held = volumes.iter().any(|volume| !volume.is_incomplete());
@@ -25,8 +26,7 @@ pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
         if is_late {
             return Some(LeaderCommand::SnapshotsAbandoned { taken });
         }
-        let pools: BTreeSet<_> = volumes.iter().map(|volume| volume.pool).collect();
-        if pools.into_iter().all(|pool| pool_through(state, observed, pool) >= taken) {
+        if volumes.iter().all(|volume| fenced.through(state, observed, volume) >= taken) {
             return Some(LeaderCommand::SnapshotsComplete { taken });
         }
         None

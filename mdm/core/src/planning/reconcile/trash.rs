@@ -10,6 +10,7 @@ use mdm_api::ids::VolumeId;
 use mdm_api::model::{StoragePool, Volume};
 use mdm_api::trash::{FULL_PERCENT, Trashed};
 
+use super::local;
 use crate::observed::Observed;
 use crate::observed::room::{CopySpace, needs_target, room};
 use crate::observed::survey::Survey;
@@ -105,7 +106,8 @@ fn is_blocked(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &St
         let is_full = report.full || report.nearly_full || report.file_system_full || report.copies_wait;
         is_full || report.capacity.is_overcommitted || report.places_percent >= FULL_PERCENT
     };
-    if survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report).any(is_short) {
+    let mut short = survey.in_pool(pool.id).filter(|row| row.is_fit && row.report.is_some_and(is_short));
+    if short.any(|row| !local::relieves(observed, survey, pool, row.id)) {
         return true;
     }
     let is_known = survey.has_heard_all(pool.id);

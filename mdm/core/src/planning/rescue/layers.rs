@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{PgId, StoragePoolId, VolumeId, VtreeId};
 use mdm_api::model::{CSI_NAME_LABEL, DOCKER_NAME_LABEL, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::recollection::LayerReport;
@@ -44,6 +44,8 @@ pub enum Cause {
     },
     /// A tree is in a pool whose placement groups no map knows. Its id stands for the name.
     UnknownPool,
+    /// A local tree is in a pool whose size of bands no map knows. Its id stands for the name.
+    UnknownBands,
     /// The servers of its pool cannot tell what changed last.
     NoMap,
 }
@@ -72,6 +74,11 @@ impl fmt::Display for Doubt {
                 f,
                 "The disks hold the volume {volume} in a storage pool that no map knows, and it will be erased. To keep it, run \
                  `inspect export` first"
+            ),
+            Cause::UnknownBands => write!(
+                f,
+                "The disks hold the local volume {volume}, and no map knows how it is placed. It stays on the disks: get its data with \
+                 `inspect export --tree`"
             ),
             Cause::NoMap => write!(
                 f,
@@ -121,13 +128,22 @@ impl Rescue {
             }
         }
         self.drop_known(&mut branches);
-        doubts.extend(branches.values().map(|found| add_rescued_volume(state, found, at_s)));
+        doubts.extend(
+            branches.values().map(|found| add_rescued_volume(state, found, self.reported_first(found.vtree), at_s)),
+        );
         let unseen: BTreeSet<StoragePoolId> = blind.into_iter().chain(self.pools_with_unseen_groups()).collect();
         for volume in state.volumes.matching_mut(|volume| unseen.contains(&volume.pool)) {
             let last = SnapSeq::first_of(volume.snap_seq.branch() + 1).0 - 1;
             volume.snap_seq = SnapSeq(last.min(volume.snap_seq.0 + SKIPPED_LAYERS));
         }
         doubts
+    }
+
+    /// The trees with a branch that began after the newest map.
+    pub(super) fn trees_with_unknown_branches(&self) -> impl Iterator<Item = VtreeId> {
+        let mut branches = self.reported_branches();
+        self.drop_known(&mut branches);
+        branches.into_keys().map(|(vtree, _)| vtree)
     }
 
     fn reported_branches(&self) -> Branches {
@@ -204,7 +220,10 @@ fn take_out_of_trash(state: &mut State, is_in_doubt: impl Fn(&Volume) -> bool) {
 }
 
 /// Adds a read-only volume that shows one branch.
-fn add_rescued_volume(state: &mut State, found: &LayerReport, at_s: u64) -> Doubt {
+fn add_rescued_volume(state: &mut State, found: &LayerReport, first_group: Option<PgId>, at_s: u64) -> Doubt {
+    if first_group.is_some() && state.pools.get(&found.pool).is_some_and(|pool| pool.local.is_none()) {
+        return Doubt { volume: found.vtree.to_string(), cause: Cause::UnknownBands };
+    }
     if state.pgs_of(found.pool).next().is_none() {
         return Doubt { volume: found.vtree.to_string(), cause: Cause::UnknownPool };
     }
@@ -223,6 +242,7 @@ fn add_rescued_volume(state: &mut State, found: &LayerReport, at_s: u64) -> Doub
         snap_seq: found.snap_seq,
         created_s: at_s,
         is_limited: true,
+        first_group: first_group.map(|pg| pg.index),
         ..Volume::default()
     };
     state.volumes.put(volume);

@@ -12,6 +12,7 @@
 mod access;
 mod copies;
 mod layers;
+mod local;
 mod losses;
 mod renewal;
 mod rows;
@@ -446,10 +447,19 @@ impl Rescue {
         }
         let (mut changed, mut unclear) = (BTreeMap::new(), BTreeMap::<DeviceId, usize>::new());
         let is_known = |device: DeviceId| self.state.devices().contains_key(&device);
-        for (pg, record) in self.state.pgs() {
+        let unlisted = self.unlisted_groups();
+        for record in self.state.pgs().values().chain(&unlisted) {
+            let pg = &record.config.pg;
             let copies = copies.get(pg).map(Vec::as_slice).unwrap_or_default();
             match judge(&record.config, self.is_led(&record.config, &given_up), copies, is_known) {
-                Judgement::Stands => {}
+                Judgement::Stands if self.state.pgs().contains_key(pg) || record.config.isr.is_empty() => {}
+                Judgement::Stands => {
+                    // Its copies are all empty, or were all left out.
+                    let heard =
+                        Vec::from_iter(copies.iter().map(|copy| copy.device).filter(|device| is_known(*device)));
+                    let members = if heard.is_empty() { record.config.isr.clone() } else { heard };
+                    changed.insert(*pg, BTreeSet::from_iter(members).into_iter().collect());
+                }
                 Judgement::InSync(members) => drop(changed.insert(*pg, members)),
                 Judgement::Unclear(device) => *unclear.entry(device).or_default() += 1,
             }

@@ -94,7 +94,9 @@ impl State {
         }
         let mut state = end.clone();
         let State { pools, domains, .. } = end;
-        let groups = self.pgs.iter().filter(|(pg, _)| pools.contains_key(&pg.pool));
+        // The groups of a local tree have gone with it.
+        let is_used = |pg: &PgId| pools.contains_key(&pg.pool) && (!pg.is_local() || end.pgs.contains_key(pg));
+        let groups = self.pgs.iter().filter(|(pg, _)| is_used(pg));
         groups.for_each(|(_, record)| state.pgs.put(record.clone()));
         let devices = self.devices.iter().filter(|(_, device)| pools.contains_key(&device.pool));
         devices.for_each(|(_, device)| state.devices.put(device.clone()));
@@ -156,8 +158,12 @@ impl Rescue {
         state.revision = Revision(highest.0 + RESCUE_REVISIONS);
         state.ids.skip(self.highest_id(), IDS);
         let unknown_ids = self.first_unknown_id()..state.ids.counter();
+        let (changed, _) = self.judge_groups();
+        for (pg, isr) in changed.iter().filter(|(pg, _)| !self.state.pgs.contains_key(pg)) {
+            state.pgs.put(PgRecord::fresh(*pg, isr, None, state.revision));
+        }
         self.mark_outdated(&mut state);
-        self.renew_groups(&mut state);
+        self.renew_groups(&mut state, changed);
         self.renew_servers(&mut state);
         self.keep_unnamed_copies(&mut state);
         self.renew_rows(&mut state);
@@ -166,6 +172,7 @@ impl Rescue {
         self.renew_keys(&mut state, secret);
         self.renew_access(&mut state);
         self.adopt_layers(&mut state, at_s);
+        self.complete_local_trees(&mut state);
         state.add_lost_projects();
         state.nvme.skip_lost_nsids();
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
@@ -220,8 +227,7 @@ impl Rescue {
     }
 
     /// Groups whose last configurations are lost have no primary until a replica that has every write is appointed.
-    fn renew_groups(&self, state: &mut State) {
-        let (changed, _) = self.judge_groups();
+    fn renew_groups(&self, state: &mut State, changed: BTreeMap<PgId, Vec<DeviceId>>) {
         let damaged = self.told.values().flat_map(|told| &told.copies);
         let damaged = damaged.filter(|copy| copy.content == CopyContent::Damaged).map(|copy| (copy.pg, copy.device));
         for (pg, device) in damaged {

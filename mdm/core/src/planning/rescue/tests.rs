@@ -2,6 +2,7 @@
 
 mod access;
 mod knowledge;
+mod local;
 mod rows;
 
 use mdm_api::command::AdminCommand;

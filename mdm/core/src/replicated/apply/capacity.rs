@@ -57,6 +57,10 @@ impl State {
         if volume.is_thick == is_thick {
             return object(id.0);
         }
+        if is_thick && volume.first_group.is_some() {
+            let message = format!("Volume '{}' is local, and only striped volumes can be thick", volume.name);
+            return refuse(ErrorCode::WrongState, message, "leave it thin");
+        }
         if is_thick {
             // Servers count the space of volumes with a delay.
             self.check_reservation(volume.pool, volume.size_bytes, &[]).map_err(|mut error| {

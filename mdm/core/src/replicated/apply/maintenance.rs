@@ -124,7 +124,9 @@ impl State {
             // The one that has the most too many.
             let table = tables.entry(pg.pool).or_insert_with(|| PoolTable::of(self, pg.pool));
             let Some(from) = others().min_by_key(|member| (table.deficit(*member), *member)) else { continue };
-            table.unplace(from);
+            if !pg.is_local() {
+                table.unplace(from);
+            }
             record.replacing = Some(Replacement { from, to });
             self.pgs.put(record);
         }

@@ -21,6 +21,7 @@ mod growing;
 mod inheritance;
 mod jobs;
 mod leader;
+pub(crate) mod local;
 pub(crate) mod lock;
 mod loss;
 pub(crate) mod maintenance;
@@ -68,6 +69,8 @@ use mdm_api::health::Media;
 use mdm_api::model::Transport;
 use mdm_api::roles::Actor;
 
+use self::local::LocalOrder;
+use self::volume::NewVolume;
 use crate::replicated::command::{Applied, Command, Effect, LogEntry};
 use crate::replicated::limits::{RECENT_ADMIN_MAX, RECENT_DAEMON_MAX};
 use crate::replicated::rules::{AUDIT, EVENTS, LARGE_SYSTEMS, TIME};
@@ -107,6 +110,7 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     state.thick_room.clear();
     state.volumes.update_index();
     if result.is_ok() {
+        state.add_groups_of_changed_volumes();
         state.update_rescue_notes(&entry.command);
         state.note_secrets(&entry.command);
     }
@@ -284,9 +288,17 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RenameSdc { sdc, name } => state.rename_sdc(sdc, name),
         A::RemoveSdc { sdc } => state.remove_sdc(sdc),
         A::AddVolume { name, storage_pool, size_bytes, labels }
-        | A::AddThickVolume { name, storage_pool, size_bytes, labels } => {
-            let is_thick = matches!(command, A::AddThickVolume { .. });
-            let added = state.add_volume(name, storage_pool.as_ref(), (*size_bytes, is_thick), labels, context.at_s)?;
+        | A::AddThickVolume { name, storage_pool, size_bytes, labels }
+        | A::AddLocalVolume { name, storage_pool, size_bytes, labels, .. } => {
+            let kind = if let A::AddLocalVolume { near, band_bytes_max, .. } = command {
+                let near = near.as_ref().map(|sds| state.find_sds(sds)).transpose()?.map(|sds| sds.id);
+                NewVolume::Local(LocalOrder { near, band_bytes_max: *band_bytes_max })
+            } else if matches!(command, A::AddThickVolume { .. }) {
+                NewVolume::Thick
+            } else {
+                NewVolume::Thin
+            };
+            let added = state.add_volume(name, storage_pool.as_ref(), (*size_bytes, kind), labels, context.at_s)?;
             if let (CommandAnswer::Volume { id, .. }, Some(project)) = (&added, context.project) {
                 state.put_in_project(*id, Some(project.to_owned()));
             }
@@ -376,6 +388,7 @@ fn daemon(state: &mut State, command: &DaemonCommand, context: &mut Context<'_>)
         }
         D::DeviceGrown { sds, incarnation, device, to } => state.device_grown(*sds, *incarnation, *device, *to),
         D::ChangePg(change) => state.change_pg(change),
+        D::ChangePgs(changes) => state.change_pgs(changes),
         D::RegisterSdc { guid, name, address, ip } => {
             state.register_sdc(*guid, name.as_deref(), address, ip.as_deref())
         }

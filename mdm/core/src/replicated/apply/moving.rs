@@ -39,6 +39,7 @@ impl State {
         };
         swap(&mut volume.pool, &mut to.pool);
         swap(&mut volume.vtree, &mut to.vtree);
+        swap(&mut volume.first_group, &mut to.first_group);
         swap(&mut volume.snap_seq, &mut to.snap_seq);
         swap(&mut volume.ancestors, &mut to.ancestors);
         to.labels.remove(MOVE_LABEL);

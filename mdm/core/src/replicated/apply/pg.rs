@@ -7,6 +7,7 @@ use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::epoch::{Epoch, Term};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation};
+use mdm_api::limits::PG_CHANGES_MAX;
 use mdm_api::map::MapKey;
 use mdm_api::model::DeviceState;
 use mdm_api::mutants::{self, Mutant};
@@ -266,6 +267,17 @@ impl State {
         }
         self.put_pg(record);
         self.refresh_suspicion();
+        done()
+    }
+
+    /// A change that is refused is out of date. Its primary learns that from the map.
+    pub(super) fn change_pgs(&mut self, changes: &[PgChange]) -> CommandResult {
+        if changes.len() > PG_CHANGES_MAX {
+            return refuse(ErrorCode::TooMany, "Too many changes in one command", "");
+        }
+        for change in changes {
+            let _skipped = self.change_pg(change);
+        }
         done()
     }
 

@@ -56,8 +56,7 @@ impl State {
                 AFTER_THE_UPGRADE,
             );
         }
-        let groups: u64 = self.pools.values().map(|pool| u64::from(pool.pg_count)).sum();
-        if self.pools.len() >= STORAGE_POOLS_MAX || groups + u64::from(pg_count) > PGS_MAX {
+        if self.pools.len() >= STORAGE_POOLS_MAX || self.planned_groups() + u64::from(pg_count) > PGS_MAX {
             return refuse(
                 ErrorCode::TooMany,
                 "There are too many storage pools or placement groups",
@@ -80,6 +79,7 @@ impl State {
             discard_off: false,
             compression: Default::default(),
             undecided,
+            local: None,
             extra: Default::default(),
         };
         self.pools.insert(id, pool);
@@ -146,7 +146,7 @@ impl State {
     /// The members of the groups that a pool lacks, chosen at its first volume: by then the devices are there, and nothing has to be
     /// moved. A refusal says how many devices are missing.
     pub(super) fn plan_table(&self, pool: StoragePoolId) -> Result<Vec<Vec<DeviceId>>, CommandError> {
-        let made = self.pgs.count_in(pool);
+        let made = self.pgs.striped_count(pool);
         let Some(record) = self.pools.get(&pool).filter(|record| made < record.pg_count as usize) else {
             return Ok(Vec::new());
         };
@@ -175,11 +175,11 @@ impl State {
 
     /// Makes the groups that were planned, after those that the pool has.
     pub(super) fn make_table(&mut self, pool: StoragePoolId, table: &[Vec<DeviceId>]) {
-        let (revision, made) = (self.next_revision(), self.pgs.count_in(pool) as u32);
+        let (revision, made) = (self.next_revision(), self.pgs.striped_count(pool) as u32);
         for (index, members) in (made..).zip(table) {
             let (pg, device) = (PgId { pool, index }, members[0]);
             let incarnation = self.sds_of(device).and_then(|sds| sds.incarnation).expect("a fit device has a process");
-            self.pgs.put(PgRecord::fresh(pg, members, Appointment { device, incarnation }, revision));
+            self.pgs.put(PgRecord::fresh(pg, members, Some(Appointment { device, incarnation }), revision));
             self.touch(MapKey::Pg(pg));
         }
     }
@@ -193,7 +193,7 @@ impl State {
             units.len() == members.len() && units.len() == usize::from(record.copies)
         };
         let is_next =
-            self.pgs.count_in(pool) == first as usize && first as usize + table.len() <= record.pg_count as usize;
+            self.pgs.striped_count(pool) == first as usize && first as usize + table.len() <= record.pg_count as usize;
         if is_next && table.iter().all(is_apart) {
             self.make_table(pool, table);
         }

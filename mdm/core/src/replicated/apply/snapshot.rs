@@ -314,8 +314,7 @@ impl State {
         for id in self.volumes_of_cut(taken) {
             if self.volumes.get(&id).is_some_and(Volume::is_incomplete) {
                 self.note_departure(id);
-                self.volumes.remove(&id);
-                self.add_tombstone(MapKey::Volume(id));
+                self.forget_volume(id);
             } else if let Some(volume) = self.volumes.get_mut(&id) {
                 volume.cut = None;
                 self.touch(MapKey::Volume(id));

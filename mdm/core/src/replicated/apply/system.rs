@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::command::CommandResult;
 use mdm_api::error::ErrorCode;
+use mdm_api::feature::Feature;
 use mdm_api::ids::{MdmId, UserId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{Mdm, MdmRole, System, User, UserRole};
@@ -47,7 +48,12 @@ impl State {
             project: None,
         };
         self.system = Some(SystemRecord {
-            system: System { id: create.system, name: create.name.clone(), rescue_notes: None },
+            system: System {
+                id: create.system,
+                name: create.name.clone(),
+                rescue_notes: None,
+                takes_batches: create.log_rules >= Feature::BatchedChanges.log_rules(),
+            },
             authority_certificate_pem: create.authority_certificate_pem.clone(),
             authority_key_pem: create.authority_key_pem.clone(),
             join_token_hash: create.join_token_hash,

@@ -218,8 +218,7 @@ impl State {
         }
         self.purge(PurgeReason::NoDevices, at_s, |_, volume, _| volume.pool == pool);
         for id in Vec::from_iter(self.volumes.values().filter(|volume| volume.pool == pool).map(|volume| volume.id)) {
-            self.volumes.remove(&id);
-            self.add_tombstone(MapKey::Volume(id));
+            self.forget_volume(id);
         }
     }
 

@@ -14,6 +14,7 @@ use mdm_api::map::MapKey;
 use mdm_api::model::{LOCK_LABEL, Volume};
 use mdm_api::roles::{Actor, roles};
 
+use super::local::LocalOrder;
 use super::name::check_name;
 use super::{done, lock, object, refuse};
 use crate::replicated::limits::{OVERCOMMIT_MAX, VOLUMES_MAX};
@@ -21,13 +22,21 @@ use crate::replicated::placement::raw_capacity;
 use crate::replicated::rules::SHORTER_LOCKS;
 use crate::replicated::state::State;
 
+/// How a new volume gets its space.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum NewVolume {
+    Thin,
+    Thick,
+    Local(LocalOrder),
+}
+
 impl State {
     /// Makes a volume, and with a pool's first volume the groups of the pool.
     pub(super) fn add_volume(
         &mut self,
         name: &str,
         pool: Option<&ObjectRef>,
-        (size_bytes, is_thick): (u64, bool),
+        (size_bytes, kind): (u64, NewVolume),
         labels: &BTreeMap<String, String>,
         at_s: u64,
     ) -> CommandResult {
@@ -40,9 +49,11 @@ impl State {
         let size_bytes = round_up(size_bytes)?;
         // The table first: without devices the words about missing ones are of more use than those about room.
         let table = self.plan_table(pool)?;
-        if is_thick {
-            self.check_reservation(pool, size_bytes, &[])?;
-        }
+        let (is_thick, local) = match kind {
+            NewVolume::Thin => (false, None),
+            NewVolume::Thick => self.check_reservation(pool, size_bytes, &[]).map(|()| (true, None))?,
+            NewVolume::Local(order) => self.check_local_tree(pool, order, size_bytes).map(|()| (false, Some(order)))?,
+        };
         self.check_room(pool, None, &[size_bytes])?;
         self.make_table(pool, &table);
         self.fix_copies(pool);
@@ -68,10 +79,12 @@ impl State {
             content_root: None,
             replica: None,
             is_thick,
+            first_group: local.map(|order| self.begin_local_tree(pool, order)),
             extra: Default::default(),
         };
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));
+        self.add_missing_groups(id, local.and_then(|order| order.near), self.next_revision());
         Ok(CommandAnswer::Volume { id, size_bytes })
     }
 
@@ -144,6 +157,7 @@ impl State {
                 self.check_reservation(pool, size_bytes - before, &[])?;
             }
             self.check_room(pool, Some(id), &[size_bytes])?;
+            self.check_pg_count(self.missing_groups(volume, size_bytes).len())?;
             if let Some(volume) = self.volumes.get_mut(&id) {
                 volume.size_bytes = size_bytes;
             }
@@ -210,8 +224,7 @@ impl State {
         for id in volumes {
             if self.volumes.get(id).is_some_and(|volume| volume.removing) {
                 self.note_departure(*id);
-                self.volumes.remove(id);
-                self.add_tombstone(MapKey::Volume(*id));
+                self.forget_volume(*id);
             }
         }
         done()

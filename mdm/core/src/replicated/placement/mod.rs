@@ -23,6 +23,7 @@ use crate::replicated::state::{Brief, FaultUnit, State};
 pub use balance::Move;
 pub(crate) use initial::Planner;
 pub use initial::initial_table;
+pub(crate) use mdm_api::placement::mix;
 pub use share::usable_bytes;
 pub(crate) use share::{ONE, Units, targets};
 
@@ -35,7 +36,7 @@ pub struct Slot {
     pub weight: u64,
 }
 
-/// The replicas of one pool, as they lie and as they should.
+/// The replicas of the striped groups of one pool, as they lie and as they should.
 #[derive(Clone, Debug)]
 pub struct PoolTable {
     /// Devices that are in use and to stay.
@@ -145,7 +146,7 @@ impl PoolTable {
 }
 
 /// The first device with the greatest rank, of those that `may`. That question is costly, so only a device that would win is asked.
-fn greatest<R: Ord + Copy>(
+pub(crate) fn greatest<R: Ord + Copy>(
     ranked: impl Iterator<Item = (R, DeviceId)>,
     may: impl Fn(DeviceId) -> bool,
 ) -> Option<(R, DeviceId)> {
@@ -155,14 +156,6 @@ fn greatest<R: Ord + Copy>(
             if best.is_none_or(|(most, _)| rank > most) && may(device) { Some((rank, device)) } else { best }
         },
     )
-}
-
-/// A well-known 64-bit finaliser (SplitMix64, Steele et al. 2014).
-pub(crate) const fn mix(mut x: u64) -> u64 {
-    x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 /// Bytes of data that the pool's devices could hold without any reserve. It bounds the sizes of thin volumes, by a rule of the log.

@@ -3,7 +3,7 @@
 //! Always true: the index is a function of the records alone. It is not stored, and records change only through this type.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, StoragePoolId};
@@ -23,9 +23,13 @@ pub(crate) struct Holding {
     pool: StoragePoolId,
     in_sync: i64,
     leads: i64,
+    /// Striped copies that are being replaced.
     leaving: i64,
     new_copies: i64,
-    /// How many more roles it has than its share, which is one in `copies` of its groups. A move under way counts as done.
+    /// The local ones among its groups, and among its new copies.
+    local: i64,
+    new_local: i64,
+    /// How many more roles it has than its share, which is one in `copies` of its striped groups. A move under way counts as done.
     pub(crate) excess_roles: i64,
 }
 
@@ -42,23 +46,41 @@ impl Holding {
         self.new_copies.unsigned_abs()
     }
 
+    pub(crate) fn local(&self) -> u64 {
+        self.local.unsigned_abs()
+    }
+
+    pub(crate) fn new_local(&self) -> u64 {
+        self.new_local.unsigned_abs()
+    }
+
+    pub(crate) fn striped_groups(&self) -> impl Iterator<Item = &PgId> {
+        self.groups.range(PgId::striped(self.pool))
+    }
+
     /// Counts one of its groups in or out, apart from [`Self::groups`].
     fn count(&mut self, device: DeviceId, record: &PgRecord, sign: i64) {
         let (config, copies) = (&record.config, record.config.isr.len() as i64);
         self.pool = config.pg.pool;
         self.leads += sign * i64::from(config.primary == Some(device));
+        let (is_new, is_in_sync) = (i64::from(record.new_copies.contains(&device)), config.isr.contains(&device));
+        self.new_copies += sign * is_new;
+        self.in_sync += sign * i64::from(is_in_sync);
+        if config.pg.is_local() {
+            self.local += sign;
+            self.new_local += sign * is_new;
+            return;
+        }
         self.leaving += sign * i64::from(record.replacing.is_some_and(|replacing| replacing.from == device));
-        self.new_copies += sign * i64::from(record.new_copies.contains(&device));
-        if config.isr.contains(&device) {
+        if is_in_sync {
             let will_lead = i64::from(config.transfer_target.or(config.primary) == Some(device));
-            self.in_sync += sign;
             self.excess_roles += sign * ((will_lead * copies - 1) * ROLE / copies);
         }
     }
 
-    /// Its copies, without those that are being replaced.
+    /// Its striped copies, without those that are being replaced.
     pub(crate) fn load(&self) -> u64 {
-        self.groups.len() as u64 - self.leaving.unsigned_abs()
+        self.groups.len() as u64 - self.local() - self.leaving.unsigned_abs()
     }
 }
 
@@ -75,10 +97,23 @@ pub(crate) struct Groups {
     busy: BTreeSet<PgId>,
     /// Those that have no primary.
     unled: BTreeSet<PgId>,
-    /// By pool and number of in-sync members. No set is empty.
-    by_width: BTreeMap<(StoragePoolId, usize), BTreeSet<PgId>>,
-    /// Those that have a primary, by pool and the primary's process, in order of appointment. No set is empty.
-    by_process: BTreeMap<(StoragePoolId, ProcessIncarnation), BTreeSet<(Revision, u32)>>,
+    /// By kind and number of in-sync members. No set is empty.
+    by_width: BTreeMap<(Kind, usize), BTreeSet<PgId>>,
+    /// Those that have a primary, by kind and the primary's process, in order of appointment. No set is empty.
+    by_process: BTreeMap<(Kind, ProcessIncarnation), BTreeSet<(Revision, u32)>>,
+}
+
+/// The striped or the local groups of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    pool: StoragePoolId,
+    is_local: bool,
+}
+
+impl Kind {
+    fn of(pg: PgId) -> Self {
+        Self { pool: pg.pool, is_local: pg.is_local() }
+    }
 }
 
 /// True if the record itself shows that something is missing, under way or in doubt.
@@ -145,10 +180,10 @@ impl Groups {
             holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
             busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
             unled: configs().filter(|(_, config)| config.primary.is_none()).map(|(_, config)| config.pg).collect(),
-            by_width: sets(configs().map(|(_, config)| ((config.pg.pool, config.isr.len()), config.pg)).collect()),
+            by_width: sets(configs().map(|(_, config)| ((Kind::of(config.pg), config.isr.len()), config.pg)).collect()),
             by_process: sets(
                 led.map(|(record, config)| {
-                    ((config.pg.pool, config.primary_incarnation), (record.appointed_at, config.pg.index))
+                    ((Kind::of(config.pg), config.primary_incarnation), (record.appointed_at, config.pg.index))
                 })
                 .collect(),
             ),
@@ -192,7 +227,7 @@ impl Groups {
         if is_busy(record) {
             mark(&mut self.busy);
         }
-        let width = (config.pg.pool, config.isr.len());
+        let width = (Kind::of(config.pg), config.isr.len());
         let alike = self.by_width.entry(width).or_default();
         mark(alike);
         if alike.is_empty() {
@@ -202,7 +237,7 @@ impl Groups {
             mark(&mut self.unled);
         } else {
             let (process, term) =
-                ((config.pg.pool, config.primary_incarnation), (record.appointed_at, config.pg.index));
+                ((Kind::of(config.pg), config.primary_incarnation), (record.appointed_at, config.pg.index));
             let led = self.by_process.entry(process).or_default();
             _ = if is_in { led.insert(term) } else { led.remove(&term) };
             if led.is_empty() {
@@ -211,11 +246,32 @@ impl Groups {
         }
     }
 
-    /// For each process that leads groups of the pool: the one to which it was appointed last, and how many it leads. A process that
-    /// is active in this group is active in all of them.
+    /// For each process that leads groups of the pool: the striped and the local one to which it was appointed last, and how many of that
+    /// kind it leads. A process that is active in such a group is active in all of them.
     pub(crate) fn last_appointed(&self, pool: StoragePoolId) -> impl Iterator<Item = (&PgRecord, usize)> {
-        let all = self.by_process.range((pool, ProcessIncarnation(0))..=(pool, ProcessIncarnation(u64::MAX)));
-        all.filter_map(move |(_, led)| Some((&self.records[&PgId { pool, index: led.last()?.1 }], led.len())))
+        [false, true].into_iter().flat_map(move |is_local| self.last_appointed_of(Kind { pool, is_local }))
+    }
+
+    fn last_appointed_of(&self, kind: Kind) -> impl Iterator<Item = (&PgRecord, usize)> {
+        let all = self.by_process.range((kind, ProcessIncarnation(0))..=(kind, ProcessIncarnation(u64::MAX)));
+        all.filter_map(move |(_, led)| {
+            Some((&self.records[&PgId { pool: kind.pool, index: led.last()?.1 }], led.len()))
+        })
+    }
+
+    /// A few groups that speak for all in the range of a layout: if these are active, so are the others. The groups of other local trees
+    /// are not among them, because new ones may come faster than servers report them.
+    pub(crate) fn deciding(&self, range: Range<PgId>) -> Vec<&PgRecord> {
+        if range.start.is_local() {
+            return self.within(range).collect();
+        }
+        let led = self.last_appointed_of(Kind::of(range.start)).map(|(record, _)| record);
+        led.chain(self.unled.range(range).map(|pg| &self.records[pg])).collect()
+    }
+
+    /// The groups of a range, in order.
+    pub(crate) fn within(&self, range: Range<PgId>) -> impl Iterator<Item = &PgRecord> + Clone {
+        self.records.range(range).map(|(_, record)| record)
     }
 
     /// The groups that have no primary, in order.
@@ -247,6 +303,12 @@ impl Groups {
         self.holdings.get(&device).into_iter().flat_map(|holding| &holding.groups).map(|pg| &self.records[pg])
     }
 
+    /// The local ones among them.
+    pub(crate) fn local_on(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
+        let held = self.holdings.get(&device).into_iter();
+        held.flat_map(|holding| holding.groups.range(PgId::local(holding.pool))).map(|pg| &self.records[pg])
+    }
+
     /// The groups that keep a copy on a device that has left them, in order.
     pub(crate) fn keeping(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
         self.kept.get(&device).into_iter().flatten().map(|pg| &self.records[pg])
@@ -265,6 +327,11 @@ impl Groups {
         self.kept.get(&device).map_or(0, |groups| groups.len() as u64)
     }
 
+    /// The local groups that keep a copy on a device of this pool.
+    pub(crate) fn kept_local(&self, device: DeviceId, pool: StoragePoolId) -> impl Iterator<Item = PgId> {
+        self.kept.get(&device).into_iter().flat_map(move |groups| groups.range(PgId::local(pool))).copied()
+    }
+
     /// The devices with such copies.
     pub(crate) fn keepers(&self) -> impl Iterator<Item = DeviceId> {
         self.kept.keys().copied()
@@ -275,6 +342,11 @@ impl Groups {
         self.busy.iter().map(|pg| &self.records[pg])
     }
 
+    /// Those of a range.
+    pub(crate) fn busy_within(&self, range: Range<PgId>) -> impl Iterator<Item = &PgRecord> {
+        self.busy.range(range).map(|pg| &self.records[pg])
+    }
+
     /// The busy groups, those that name one of these devices, and those that have not `copies` in sync; in order.
     pub(crate) fn busy_or(
         &self,
@@ -282,7 +354,8 @@ impl Groups {
         copies: impl Fn(StoragePoolId) -> usize,
     ) -> Vec<&PgRecord> {
         let named = devices.filter_map(|device| self.holdings.get(&device)).flat_map(|holding| &holding.groups);
-        let odd = self.by_width.iter().filter(|((pool, width), _)| *width != copies(*pool)).flat_map(|(_, all)| all);
+        let odd =
+            self.by_width.iter().filter(|((kind, width), _)| *width != copies(kind.pool)).flat_map(|(_, all)| all);
         let mut all: Vec<PgId> = self.busy.iter().chain(odd).chain(named).copied().collect();
         all.sort();
         all.dedup();
@@ -301,7 +374,19 @@ impl Groups {
 
     /// How many groups a pool has.
     pub(crate) fn count_in(&self, pool: StoragePoolId) -> usize {
-        self.by_width.range((pool, 0)..=(pool, usize::MAX)).map(|(_, alike)| alike.len()).sum()
+        self.striped_count(pool) + self.local_count(pool)
+    }
+
+    pub(crate) fn striped_count(&self, pool: StoragePoolId) -> usize {
+        self.count_of(Kind { pool, is_local: false })
+    }
+
+    pub(crate) fn local_count(&self, pool: StoragePoolId) -> usize {
+        self.count_of(Kind { pool, is_local: true })
+    }
+
+    fn count_of(&self, kind: Kind) -> usize {
+        self.by_width.range((kind, 0)..=(kind, usize::MAX)).map(|(_, alike)| alike.len()).sum()
     }
 }
 

@@ -4,6 +4,7 @@
 //! satisfies [`PgConfig::check`]; ids are never used twice; equal logs make equal bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use mdm_api::comparison::Comparison;
 use mdm_api::config::PgConfig;
@@ -13,6 +14,7 @@ use mdm_api::ids::{
     DeviceId, FaultSetId, Guid, JobId, KeyId, MdmId, PgId, PolicyId, ProtectionDomainId, SdcId, SdsId, StoragePoolId,
     UserId, VolumeId,
 };
+use mdm_api::layout::Layout;
 use mdm_api::map::MapKey;
 use mdm_api::model::{
     Device, DeviceState, DomainKey, FaultSet, Mapping, Mdm, ProtectionDomain, Sdc, Sds, StoragePool, System, User,
@@ -49,7 +51,7 @@ mod volumes;
 pub(crate) use changes::Changes;
 pub use delta::Deltas;
 pub(crate) use devices::{Brief, Devices};
-pub(crate) use groups::{Groups, ROLE, of_pool};
+pub(crate) use groups::{Groups, Holding, ROLE, of_pool};
 pub(crate) use id_allocator::IdAllocator;
 pub use id_allocator::first_mdm_id;
 pub(crate) use journals::Journals;
@@ -341,6 +343,16 @@ impl State {
     /// The groups of a pool, in order of index.
     pub fn pgs_of(&self, pool: StoragePoolId) -> impl Iterator<Item = &PgRecord> + Clone {
         self.pgs.range(PgId { pool, index: 0 }..=PgId { pool, index: u32::MAX }).map(|(_, record)| record)
+    }
+
+    /// Where the chunks of a volume lie.
+    pub fn layout(&self, volume: &Volume) -> Option<Layout> {
+        Layout::of(self.pools.get(&volume.pool)?, volume)
+    }
+
+    /// All groups in which the tree of a volume may have data.
+    pub(crate) fn range_of(&self, volume: &Volume) -> Range<PgId> {
+        self.layout(volume).map_or(PgId::striped(volume.pool), |layout| layout.range())
     }
 
     /// The configuration of a group.

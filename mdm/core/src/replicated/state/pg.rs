@@ -71,18 +71,18 @@ pub struct PgRecord {
 impl PgRecord {
     /// A group that was never written: every member is in sync with nothing, and nobody was ever granted a lease. Epochs
     /// count in revisions of the map, so that a table that is discarded and made anew goes on where it was (I1, I6).
-    pub fn fresh(pg: PgId, members: &[DeviceId], primary: Appointment, revision: Revision) -> Self {
+    pub fn fresh(pg: PgId, members: &[DeviceId], primary: Option<Appointment>, revision: Revision) -> Self {
         let mut isr = members.to_vec();
         isr.sort_unstable();
         let config = PgConfig {
             pg,
             epoch: Epoch(revision.0),
             term: Term(revision.0),
-            primary: Some(primary.device),
-            primary_incarnation: primary.incarnation,
+            primary: primary.map(|own| own.device),
+            primary_incarnation: primary.map(|own| own.incarnation).unwrap_or_default(),
             isr,
             learners: Vec::new(),
-            previous_certified_dead: true,
+            previous_certified_dead: primary.is_some(),
             transfer_target: None,
             rest_given_up: false,
             extra: Default::default(),
@@ -90,7 +90,7 @@ impl PgRecord {
         Self {
             config,
             appointed_at: revision,
-            leader: Some(primary),
+            leader: primary,
             earlier_leases_over: true,
             uncertain: BTreeMap::new(),
             suspects: BTreeSet::new(),

@@ -1,12 +1,12 @@
 //! All volumes, with indexes that spare frequent steps a pass over them. Policies make tens of thousands of snapshots.
 //!
-//! The indexes are not stored. A volume never changes its origin, and becomes thick, thin, trashed or shared only
+//! The indexes are not stored. A volume never changes its origin, and becomes thick, thin, trashed, shared or local only
 //! through [`Volumes::put`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use mdm_api::ids::VolumeId;
+use mdm_api::ids::{PgId, VolumeId};
 use mdm_api::job::OLD_MOVE_LABEL;
 use mdm_api::model::Volume;
 use mdm_api::share::Share;
@@ -21,6 +21,8 @@ pub(crate) struct Volumes {
     by_origin: BTreeSet<(VolumeId, VolumeId)>,
     thick: BTreeSet<VolumeId>,
     shares: BTreeSet<VolumeId>,
+    /// The volumes of local trees, after their first groups.
+    local: BTreeSet<(PgId, VolumeId)>,
     /// After the times of their removal.
     trashed: BTreeSet<(u64, VolumeId)>,
     /// Correct for all volumes but those in `changed`.
@@ -37,6 +39,10 @@ fn trash_key(volume: &Volume) -> Option<(u64, VolumeId)> {
     Some((volume.extra.trashed.as_ref()?.removed_s, volume.id))
 }
 
+fn local_key(volume: &Volume) -> Option<(PgId, VolumeId)> {
+    Some((PgId { pool: volume.pool, index: volume.first_group? }, volume.id))
+}
+
 impl Volumes {
     /// Adds a volume, or replaces its record.
     pub(crate) fn put(&mut self, volume: Volume) {
@@ -46,6 +52,7 @@ impl Volumes {
         self.thick.extend(volume.is_thick.then_some(volume.id));
         self.shares.extend(volume.share().map(|_| volume.id));
         self.trashed.extend(trash_key(&volume));
+        self.local.extend(local_key(&volume));
         self.records.insert(volume.id, volume);
     }
 
@@ -56,6 +63,9 @@ impl Volumes {
         self.shares.remove(id);
         if let Some(key) = self.records.get(id).and_then(trash_key) {
             self.trashed.remove(&key);
+        }
+        if let Some(key) = self.records.get(id).and_then(local_key) {
+            self.local.remove(&key);
         }
         if let Some(origin) = self.records.remove(id).and_then(|volume| volume.origin) {
             self.by_origin.remove(&(origin.volume, *id));
@@ -75,6 +85,11 @@ impl Volumes {
     /// The snapshots and clones that were taken of a volume, in order.
     pub(crate) fn copies_of(&self, id: VolumeId) -> impl Iterator<Item = &Volume> {
         self.by_origin.range((id, VolumeId(0))..=(id, VolumeId(u64::MAX))).map(|(_, copy)| &self.records[copy])
+    }
+
+    /// True if a volume has the local tree that begins with this group.
+    pub(crate) fn has_local_tree(&self, first: PgId) -> bool {
+        self.local.range((first, VolumeId(0))..=(first, VolumeId(u64::MAX))).next().is_some()
     }
 
     /// Those that are being removed, take part in an incomplete snapshot, or were created for a job or a move. In order.
@@ -134,6 +149,7 @@ impl PartialEq for Volumes {
             && self.by_origin == other.by_origin
             && self.thick == other.thick
             && self.shares == other.shares
+            && self.local == other.local
             && self.trashed == other.trashed
             && self.transient().eq(other.transient())
     }
@@ -146,7 +162,8 @@ impl From<BTreeMap<VolumeId, Volume>> for Volumes {
         let thick = records.values().filter(|volume| volume.is_thick).map(|volume| volume.id).collect();
         let trashed = records.values().filter_map(trash_key).collect();
         let shares = records.values().filter(|volume| volume.share().is_some()).map(|volume| volume.id).collect();
-        Self { records, by_origin, thick, shares, trashed, transient, changed: BTreeSet::new() }
+        let local = records.values().filter_map(local_key).collect();
+        Self { records, by_origin, thick, shares, local, trashed, transient, changed: BTreeSet::new() }
     }
 }
 

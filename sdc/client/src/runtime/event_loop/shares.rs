@@ -39,13 +39,16 @@ impl Shares {
     pub(super) fn place_of(&mut self, map: &ClusterMap, volume: VolumeId, chunk: u64) -> Place {
         let revision = map.revision();
         if self.primaries.as_ref().is_none_or(|known| known.revision != revision) {
-            let unknown =
-                |geometry: Geometry| Primaries { revision, geometry, servers: vec![None; geometry.pg_count as usize] };
+            let unknown = |geometry: Geometry| Primaries {
+                revision,
+                geometry,
+                servers: vec![None; geometry.layout.groups(geometry.size_bytes).len()],
+            };
             self.primaries = Geometry::of(map, volume).ok().map(unknown);
         }
         let server = self.primaries.as_mut().and_then(|known| {
             let pg = known.geometry.pg(chunk);
-            let server = &mut known.servers[pg.index as usize];
+            let server = known.servers.get_mut(known.geometry.layout.place_of(pg))?;
             *server = server.or_else(|| Some(route(map, map.pg(pg)?)?.sds));
             *server
         });

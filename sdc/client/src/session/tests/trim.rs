@@ -1,4 +1,4 @@
-//! Which requests a trim sends. One server leads all groups of a volume of 1 TiB, and the test says when it answers.
+//! Which requests a trim and a list of changes send. One server leads all groups of a volume of 1 TiB, and the test says when it answers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -7,8 +7,9 @@ use bytes::Bytes;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Nanos, SnapSeq};
 use mdm_api::ids::SdsId;
+use mdm_api::layout::{LOCAL_INDEXES, TREE_GROUPS};
 use mdm_api::map::{ClusterMap, MapDelta, MapObject};
-use mdm_api::model::{AccessMode, StoragePool};
+use mdm_api::model::{AccessMode, LocalTrees, StoragePool, Volume};
 use random::Random;
 use sds_api::block::BlockRange;
 use sds_api::blockmap::BlockMap;
@@ -55,6 +56,28 @@ impl Host {
         host.change_map(objects);
         host.step(Event::Opened(SERVER, 1));
         host
+    }
+
+    /// The volume is local, with bands of so many chunks.
+    fn with_bands(chunks: u64) -> Self {
+        let mut host = Self::new();
+        let pool = host.map.storage_pool(host.session.pool()).unwrap().clone();
+        let first = LOCAL_INDEXES.start;
+        let local = Some(LocalTrees { band_bytes: chunks * CHUNK, next_first: first + TREE_GROUPS });
+        let MapObject::Volume(striped) = volume(TIB, SnapSeq(0)) else { panic!("no volume") };
+        let mut objects = vec![
+            MapObject::Volume(Volume { first_group: Some(first), ..striped }),
+            MapObject::StoragePool(StoragePool { local, ..pool }),
+        ];
+        objects.extend((first..first + TREE_GROUPS).map(|pg| MapObject::Pg(config(pg, 1, 1))));
+        host.change_map(objects);
+        assert!(host.session.geometry.pg(0).is_local());
+        host
+    }
+
+    /// Half of the seeds have a local volume.
+    fn of_seed(rng: &mut Random) -> Self {
+        if rng.chance(50) { Self::new() } else { Self::with_bands(4 << rng.below(10)) }
     }
 
     fn change_map(&mut self, changed: Vec<MapObject>) {
@@ -123,7 +146,7 @@ impl Host {
                 return ClientAnswer::Status(blocks.iter().map(|block| data.contains(block)).collect());
             }
             ClientOperation::Changed { end, .. } => {
-                assert!(end <= (chunk / u64::from(GROUPS) + CHANGED_CHUNKS_MAX) * u64::from(GROUPS));
+                assert!(end <= self.session.geometry.layout.window_end(chunk, CHANGED_CHUNKS_MAX));
                 let all = self.data.range(chunk..end).map(|(chunk, data)| (*chunk, *data));
                 let own = all.filter(|(chunk, _)| self.session.geometry.pg(*chunk) == request.pg);
                 return ClientAnswer::Changed(own.collect());
@@ -154,7 +177,7 @@ fn a_trim_of_a_tebibyte_that_was_never_written_sends_few_questions_and_no_zero()
 fn a_trim_sends_one_zero_to_each_chunk_where_it_meets_data() {
     for seed in 0..random::cases(300) {
         let mut rng = Random(seed);
-        let mut host = Host::new();
+        let mut host = Host::of_seed(&mut rng);
         host.session.set_trim_method(if rng.chance(30) { TrimMethod::AskForLists } else { TrimMethod::Ask });
         let span = [16 * BLOCK, 3 * CHUNK, 40 * CHUNK, 5000 * CHUNK][seed as usize % 4];
         let start = rng.below(span);
@@ -172,6 +195,28 @@ fn a_trim_sends_one_zero_to_each_chunk_where_it_meets_data() {
         host.finish(trim);
         host.zeroed.sort_by_key(|bytes| bytes.start);
         assert_eq!(host.zeroed, Vec::from_iter(expected.into_values()), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_lists_of_changes_name_each_chunk_with_data_once() {
+    for seed in 0..random::cases(100) {
+        let mut rng = Random(seed);
+        let mut host = Host::of_seed(&mut rng);
+        let span = [6, 40, 300, 5000][seed as usize % 4];
+        host.data = (0..rng.below(40)).map(|_| (rng.below(span), BlockMap::ALL)).collect();
+        let (first, mut listed) = (rng.below(span), Vec::new());
+        let mut chunk = first;
+        while chunk < span {
+            let id = host.submit(IoRequest::Changed { chunk, since: None });
+            while !host.unanswered.is_empty() {
+                host.answer();
+            }
+            let Some(Ok(IoOutput::Changed { chunks, end })) = host.results.remove(&id) else { panic!("no list") };
+            listed.extend(chunks.into_iter().map(|(found, _)| found).filter(|found| *found >= chunk));
+            chunk = end;
+        }
+        assert_eq!(listed, Vec::from_iter(host.data.range(first..).map(|(chunk, _)| *chunk)), "seed {seed}");
     }
 }
 

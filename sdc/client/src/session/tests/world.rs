@@ -177,6 +177,7 @@ pub(super) fn volume(size_bytes: u64, snap_seq: SnapSeq) -> MapObject {
         content_root: None,
         replica: None,
         is_thick: false,
+        first_group: None,
         extra: Default::default(),
     })
 }
@@ -217,6 +218,7 @@ pub(super) fn first_map() -> ClusterMap {
             discard_off: false,
             compression: Default::default(),
             undecided: None,
+            local: None,
             extra: Default::default(),
         }),
     ];

@@ -8,7 +8,8 @@ use std::hash::{Hash, Hasher};
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::{Gain, GainReport, GainScope};
-use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
+use mdm_api::ids::{DeviceId, PgId, VtreeId};
+use mdm_api::layout::{Layout, within};
 use sds_api::listing::FamilyKey;
 
 use super::family::{FamilySample, GROUP_COST, VISIT_COST, combine, store};
@@ -55,8 +56,8 @@ impl Hasher for Inputs {
 
 pub(super) struct Round {
     /// The trees that are left, each with its pool and its next layer.
-    trees: BTreeMap<VtreeId, (StoragePoolId, SnapSeq)>,
-    groups: BTreeMap<StoragePoolId, Vec<(PgId, DeviceId)>>,
+    trees: BTreeMap<VtreeId, (Layout, SnapSeq)>,
+    groups: Vec<(PgId, DeviceId)>,
     family: Option<FamilySample>,
     /// Has hashed the families of the current tree so far.
     inputs: Inputs,
@@ -72,19 +73,18 @@ impl Round {
     pub(super) fn begin(state: &State, earlier: Results) -> Option<Self> {
         let (mut trees, mut scope, mut snapshots) = (BTreeMap::new(), GainScope::default(), 0);
         for snapshot in state.map().volumes().filter(|volume| volume.snapshot_origin().is_some()) {
-            trees.insert(snapshot.vtree, (snapshot.pool, SnapSeq(0)));
+            trees.extend(state.map().layout(snapshot).map(|layout| (snapshot.vtree, (layout, SnapSeq(0)))));
             scope.newest_snapshot = scope.newest_snapshot.max(snapshot.id);
             snapshots += 1;
         }
         let family_samples = SAMPLES.checked_div(snapshots)?.clamp(FAMILY_SAMPLES_MIN, FAMILY_SAMPLES_MAX) as u64;
         let servers = state.map().all_sds().count().max(1);
-        let mut groups: BTreeMap<StoragePoolId, Vec<_>> = BTreeMap::new();
-        for (pg, device, _) in
-            state.process.led_groups().into_iter().filter(|(_, device, _)| store(state, *device).is_some())
-        {
-            groups.entry(pg.pool).or_default().push((pg, device));
-        }
-        scope.groups = groups.iter().map(|(pool, led)| (*pool, led.len() as u32)).collect();
+        let led = state.process.led_groups().into_iter().map(|(pg, device, _)| (pg, device));
+        let groups = Vec::from_iter(led.filter(|(_, device)| store(state, *device).is_some()));
+        // Local groups come and go between the measurements of two servers, so their sum would prove nothing.
+        let striped = |led: &[(PgId, DeviceId)]| led.iter().filter(|(pg, _)| !pg.is_local()).count() as u32;
+        let pools = groups.chunk_by(|(one, _), (next, _)| one.pool == next.pool);
+        scope.groups = pools.map(|led| (led[0].0.pool, striped(led))).collect();
         Some(Self {
             trees,
             groups,
@@ -105,23 +105,23 @@ impl Round {
     /// Does one slice of the work.
     pub(super) fn advance(&mut self, state: &State) {
         let mut cost = 0;
-        while let Some((&vtree, &(pool, next))) = self.trees.first_key_value().filter(|_| cost < SLICE_COST) {
+        while let Some((&vtree, &(layout, next))) = self.trees.first_key_value().filter(|_| cost < SLICE_COST) {
             if let Some(family) = self.family.take_if(|family| family.is_done()) {
                 self.end_family(family);
             } else if let Some(family) = &mut self.family {
                 cost += family.advance(state);
             } else {
-                cost += self.begin_family(state, pool, (vtree, next));
+                cost += self.begin_family(state, layout, (vtree, next));
             }
         }
     }
 
     /// Goes on to the first family of a tree from `from` on, or else ends the tree. Returns the cost.
-    fn begin_family(&mut self, state: &State, pool: StoragePoolId, from: FamilyKey) -> u64 {
-        let groups = self.groups.get(&pool).map_or(&[][..], Vec::as_slice);
+    fn begin_family(&mut self, state: &State, layout: Layout, from: FamilyKey) -> u64 {
+        let groups = within(&self.groups, &layout.range(), |(pg, _)| *pg);
         if let Some(family) = FamilySample::first_from(state, groups, from, self.family_samples) {
             let key = family.key();
-            self.trees.insert(key.0, (pool, key.1.next()));
+            self.trees.insert(key.0, (layout, key.1.next()));
             family.hash(state, &mut self.inputs);
             (self.family_samples.ilog2(), self.family_pairs).hash(&mut self.inputs);
             match self.earlier.0.remove(&key).filter(|earlier| earlier.inputs == self.inputs.finish()) {

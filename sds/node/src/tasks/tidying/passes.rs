@@ -43,7 +43,7 @@ impl Tidying {
         }
         let busy = state.devices.ids().filter(|device| self.tidy_next(state, fenced, *device, work)).count();
         if busy == 0 && !self.passes.is_over && !self.trees.is_empty() {
-            self.passes.is_over = state.groups.leads_all(&state.process);
+            self.passes.is_over = state.groups.inactive(&state.process).next().is_none();
             self.passes.again.get_or_insert(state.now().plus_ms(TIDY_EVERY_MS));
         }
         lacks_space

@@ -167,7 +167,7 @@ impl World {
             starts: 0,
         };
         let mut objects = vec![
-            MapObject::System(System { id: SYSTEM, name: "test".to_owned(), rescue_notes: None }),
+            MapObject::System(System { id: SYSTEM, name: "test".to_owned(), rescue_notes: None, takes_batches: false }),
             MapObject::ProtectionDomain(ProtectionDomain {
                 id: DOMAIN,
                 name: "d".to_owned(),
@@ -189,6 +189,7 @@ impl World {
                 discard_off: false,
                 compression: Default::default(),
                 undecided: None,
+                local: None,
                 extra: Default::default(),
             }),
             MapObject::DomainKey(DomainKey { id: KEY, protection_domain: DOMAIN, secret: [9; 32] }),
@@ -212,6 +213,7 @@ impl World {
                 content_root: None,
                 replica: None,
                 is_thick: false,
+                first_group: None,
                 extra: Default::default(),
             }),
             MapObject::Mapping(mapping(1)),
@@ -542,6 +544,12 @@ impl World {
                     to.sort();
                     assert_eq!(config.check(), Ok(()));
                     self.change(vec![MapObject::Pg(config)], vec![]);
+                }
+                CommandAnswer::Done
+            }
+            DaemonCommand::ChangePgs(changes) => {
+                for change in changes {
+                    self.command(DaemonCommand::ChangePg(change));
                 }
                 CommandAnswer::Done
             }

@@ -47,6 +47,7 @@ fn volume(id: u64, name: &str, gib: u64) -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        first_group: None,
         extra: Default::default(),
     }
 }
@@ -74,6 +75,7 @@ fn view() -> SystemView {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        local: None,
         extra: Default::default(),
     };
     let pool = StoragePoolView {
@@ -163,7 +165,7 @@ fn view() -> SystemView {
         authority_pem: None,
     };
     SystemView {
-        system: System { id: cluster.system, name: "sysname".to_owned(), rescue_notes: None },
+        system: System { id: cluster.system, name: "sysname".to_owned(), rescue_notes: None, takes_batches: false },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: domain,

@@ -14,7 +14,9 @@ use mdm_api::project::BACKUP_PROJECT_LABEL;
 use mdm_api::roles::{Actor, VolumeRole, busy};
 use mdm_api::text::moment;
 
+use crate::replicated::apply::local::LocalOrder;
 use crate::replicated::apply::name::check_name;
+use crate::replicated::apply::volume::NewVolume;
 use crate::replicated::apply::volume::{check_label, check_label_count};
 use crate::replicated::apply::{Context, id_ref, object, refuse};
 use crate::replicated::jobs::{Backup, Details, FAILED_KEPT_S, Job, Move, Outcome, Part, Restore, Runner};
@@ -249,8 +251,14 @@ impl State {
         let parts: Vec<Part> = moved.iter().map(|own| self.new_part(own.id, volume.id)).collect();
         self.check_parts(&volume, &parts, &start)?;
         let size_bytes = moved.iter().map(|own| own.size_bytes).max().unwrap_or(volume.size_bytes);
-        let work =
-            self.add_temporary_volume("moving", Some(&id_ref(pool.id)), size_bytes, &BTreeMap::new(), start.at_s)?;
+        let kind = self.kind_of_successor(&volume, pool.id, size_bytes);
+        let work = self.add_temporary_volume(
+            "moving",
+            Some(&id_ref(pool.id)),
+            (size_bytes, kind),
+            &BTreeMap::new(),
+            start.at_s,
+        )?;
         if volume.extra.stays_mirrored {
             self.change_volume(work, |work| work.extra.stays_mirrored = true);
         }
@@ -335,15 +343,22 @@ impl State {
         self.check_runnable(&volume.name, !users.is_empty(), None, start)
     }
 
+    /// The tree that takes the place of a volume's has the same layout, as far as the budget of its pool allows.
+    fn kind_of_successor(&self, volume: &Volume, pool: StoragePoolId, size_bytes: u64) -> NewVolume {
+        let order = LocalOrder::default();
+        let is_local = volume.first_group.is_some() && self.check_local_tree(pool, order, size_bytes).is_ok();
+        if is_local { NewVolume::Local(order) } else { NewVolume::Thin }
+    }
+
     fn add_temporary_volume(
         &mut self,
         prefix: &str,
         pool: Option<&ObjectRef>,
-        size_bytes: u64,
+        space: (u64, NewVolume),
         labels: &BTreeMap<String, String>,
         at_s: u64,
     ) -> Result<VolumeId, CommandError> {
-        match self.add_volume(&self.temporary_name(prefix), pool, (size_bytes, false), labels, at_s)? {
+        match self.add_volume(&self.temporary_name(prefix), pool, space, labels, at_s)? {
             CommandAnswer::Volume { id, .. } => Ok(id),
             _ => refuse(ErrorCode::Internal, "No volume was created", ""),
         }
@@ -501,8 +516,12 @@ impl State {
         // The runner needs the key before the first write.
         let key = restore.labels.get(KEY_LABEL).map(|key| (KEY_LABEL.to_owned(), key.clone()));
         let labels = key.into_iter().chain([(RESTORING_LABEL.to_owned(), restore.backup.clone())]).collect();
-        let volume = begun
-            .map_or_else(|| self.add_temporary_volume(RESTORING, Some(&id_ref(pool)), size_bytes, &labels, at_s), Ok)?;
+        let replaced = restore.member.as_ref().and_then(|member| self.volumes.get(&member.replaced?));
+        let kind = replaced.map_or(NewVolume::Thin, |own| self.kind_of_successor(own, pool, size_bytes));
+        let volume = begun.map_or_else(
+            || self.add_temporary_volume(RESTORING, Some(&id_ref(pool)), (size_bytes, kind), &labels, at_s),
+            Ok,
+        )?;
         let id = self.add_job((volume, name), volume, Details::Restore(restore), start);
         self.discard(old, id);
         Ok(id)

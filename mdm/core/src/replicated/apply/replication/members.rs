@@ -14,6 +14,7 @@ use mdm_api::roles::Actor;
 
 use super::cuts::Labels;
 use crate::replicated::apply::snapshot::check_depth;
+use crate::replicated::apply::volume::NewVolume;
 use crate::replicated::apply::{id_ref, refuse};
 use crate::replicated::state::State;
 
@@ -32,8 +33,13 @@ impl State {
         } else {
             let suffix = if self.check_volume_name(&info.name, None).is_ok() { "" } else { &peer.name };
             let name = self.free_name(&info.name, suffix, &mut BTreeSet::new());
-            let added =
-                self.add_volume(&name, Some(&id_ref(peer.pool)), (info.size_bytes, false), &Labels::new(), at_s)?;
+            let added = self.add_volume(
+                &name,
+                Some(&id_ref(peer.pool)),
+                (info.size_bytes, NewVolume::Thin),
+                &Labels::new(),
+                at_s,
+            )?;
             let CommandAnswer::Volume { id, .. } = added else { return Ok(()) };
             self.change_volume(id, |volume| volume.content_root = Some(info.key_root));
             (id, Content::Empty)

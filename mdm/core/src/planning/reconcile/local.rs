@@ -1,0 +1,207 @@
+//! Moves the copies of local groups by their bytes. No other reconciler moves them for balance.
+//!
+//! *Relief*: a device above its [ceiling](Levels::ceiling) gives copies away, and one that is evacuated gives all away. *Evening*: so does a
+//! device well above the pool's mean, while nothing more important goes on. A primary's own copy goes last, or only within its server,
+//! because its user may be on that host.
+//!
+//! Always true: the device that takes a copy ends below its own ceiling, and below the fill that the giving one had. So moves come to an end.
+
+use std::cmp::Reverse;
+
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::model::{RebuildSpeed, StoragePool};
+use mdm_api::mutants::{self, Mutant};
+use mdm_api::timing::Timing;
+
+use super::balance::{is_moving, receivers};
+use super::{batch, is_whole};
+use crate::observed::Observed;
+use crate::observed::room::{CopySpace, Levels, POINT};
+use crate::observed::survey::Survey;
+use crate::replicated::command::{Command, PgUpdate, PgUpdateKind};
+use crate::replicated::state::{PgRecord, State, of_pool};
+
+/// The time between two passes.
+const REST_MS: u64 = 250;
+/// A pass ends with the device on which it has looked at so many groups. The next one begins behind that device.
+const GROUPS_AT_ONCE: usize = 4096;
+/// Moves under way in a pool for relief, and for evening. Evening may move as many small groups again.
+const RELIEF_MOVES_MAX: usize = 16;
+const EVENING_MOVES_MAX: usize = 4;
+const SMALL_BYTES: u64 = 1 << 30;
+/// A device is evened out from so far above the mean on.
+const UNEVEN: u64 = 5 * POINT;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reason {
+    Evacuation,
+    Relief,
+    Evening,
+}
+
+/// The pace of the passes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalMoves {
+    rests_until: Nanos,
+    /// Where the last pass has ended, if it left devices out.
+    last: DeviceId,
+}
+
+impl LocalMoves {
+    /// Moves to begin.
+    pub(super) fn propose(&mut self, state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
+        let mut pools = state.storage_pools().values().filter(|pool| has_moves(state, pool)).peekable();
+        if now < self.rests_until || pools.peek().is_none() {
+            return Vec::new();
+        }
+        self.rests_until = now.plus_ms(REST_MS);
+        let (survey, may_receive) = (Survey::of(state, observed), receivers(state, observed, timing));
+        let (after, mut updates) = (std::mem::take(&mut self.last), Vec::new());
+        for pool in pools.filter(|pool| survey.has_heard_all(pool.id)) {
+            let mut planner = Planner::new(observed, &survey, pool, &may_receive);
+            let mut sources = planner.sources();
+            // The most urgent first, unless they have had their turn.
+            sources.sort_by_key(|device| (*device <= after, Reverse(planner.levels().fill_with(*device, 0))));
+            for device in sources {
+                if planner.visited >= GROUPS_AT_ONCE {
+                    break;
+                }
+                planner.plan(device, &mut updates);
+                self.last = if planner.visited >= GROUPS_AT_ONCE { device } else { self.last };
+            }
+        }
+        batch(updates)
+    }
+}
+
+fn has_moves(state: &State, pool: &StoragePool) -> bool {
+    state.pgs.local_count(pool.id) > 0
+        && pool.rebuild_speed() != RebuildSpeed::Paused
+        && !mutants::is_on(Mutant::KeepLocalCopies)
+}
+
+/// True if local copies are leaving this device, or are about to. Then it gets space although nothing is deleted.
+pub(crate) fn relieves(observed: &Observed, survey: &Survey<'_>, pool: &StoragePool, device: DeviceId) -> bool {
+    let state = survey.state();
+    if !has_moves(state, pool) {
+        return false;
+    }
+    let may_receive = |device| observed.is_well(state, device) && !state.is_in_maintenance(device);
+    let (mut planner, mut updates) = (Planner::new(observed, survey, pool, &may_receive), Vec::new());
+    planner.moving = 0;
+    planner.plan(device, &mut updates);
+    planner.levels().has_outgoing(device)
+}
+
+struct Planner<'a> {
+    state: &'a State,
+    observed: &'a Observed,
+    space: CopySpace<'a>,
+    may_receive: &'a dyn Fn(DeviceId) -> bool,
+    /// Nothing in the pool is more important than evening.
+    may_even: bool,
+    /// The moves under way and planned, and those of them that are planned.
+    moving: usize,
+    planned: Vec<PgId>,
+    visited: usize,
+}
+
+impl<'a> Planner<'a> {
+    fn new(
+        observed: &'a Observed,
+        survey: &Survey<'a>,
+        pool: &StoragePool,
+        may_receive: &'a dyn Fn(DeviceId) -> bool,
+    ) -> Self {
+        let state = survey.state();
+        let is_local_move = |record: &PgRecord| record.config.pg.is_local() && is_moving(record);
+        let is_calm = |record: &&PgRecord| is_whole(state, record) || is_local_move(record);
+        let may_even = survey.in_pool(pool.id).all(|row| !state.is_in_maintenance(row.id))
+            && of_pool(&state.unsettled_pgs(), pool.id).iter().all(is_calm);
+        let moving = state.pgs.busy_within(PgId::local(pool.id)).filter(|record| is_moving(record)).count();
+        let space = CopySpace::of(observed, survey, pool);
+        Self { state, observed, space, may_receive, may_even, moving, planned: Vec::new(), visited: 0 }
+    }
+
+    fn levels(&self) -> &Levels {
+        self.space.levels().expect("the pool has local groups")
+    }
+
+    /// The devices that are to give copies away.
+    fn sources(&self) -> Vec<DeviceId> {
+        self.levels().devices().filter(|device| self.reason(*device).is_some()).collect()
+    }
+
+    fn reason(&self, device: DeviceId) -> Option<Reason> {
+        let (levels, fill) = (self.levels(), self.levels().fill_with(device, 0));
+        if !self.observed.is_well(self.state, device) || !self.state.is_staying(device) {
+            None
+        } else if self.state.is_evacuated(device) {
+            Some(Reason::Evacuation)
+        } else if fill > levels.ceiling(device) {
+            Some(Reason::Relief)
+        } else {
+            (self.may_even && fill > levels.mean() + UNEVEN).then_some(Reason::Evening)
+        }
+    }
+
+    /// Plans moves away from one device, the largest copies first, for as long as it has a reason.
+    fn plan(&mut self, from: DeviceId, updates: &mut Vec<PgUpdate>) {
+        if self.moving >= RELIEF_MOVES_MAX {
+            return;
+        }
+        let mut copies = Vec::from_iter(self.state.pgs.local_on(from));
+        self.visited += copies.len();
+        copies
+            .sort_by_cached_key(|own| (own.config.primary == Some(from), Reverse(self.space.bytes_of(own.config.pg))));
+        for record in copies {
+            let Some(reason) = self.reason(from) else { return };
+            let (pg, epoch) = (record.config.pg, record.config.epoch);
+            if let Some(device) = self.target(record, from, reason) {
+                self.space.take_move(pg, from, device);
+                self.moving += 1;
+                self.planned.push(pg);
+                updates.push(PgUpdate { pg, epoch, kind: PgUpdateKind::AddLearner { device, replaces: Some(from) } });
+            }
+        }
+    }
+
+    fn target(&self, record: &PgRecord, from: DeviceId, reason: Reason) -> Option<DeviceId> {
+        let (state, config, levels) = (self.state, &record.config, self.levels());
+        let bytes = self.space.bytes_of(config.pg);
+        let moves_max = match reason {
+            Reason::Evacuation => RELIEF_MOVES_MAX,
+            _ if bytes == 0 => 0,
+            Reason::Relief => RELIEF_MOVES_MAX,
+            Reason::Evening => EVENING_MOVES_MAX * if bytes < SMALL_BYTES { 2 } else { 1 },
+        };
+        if self.moving >= moves_max || self.planned.contains(&config.pg) || !is_whole(state, record) {
+            return None;
+        }
+        let others = config.isr.iter().filter(|member| **member != from);
+        let taken = Vec::from_iter(others.filter_map(|member| state.fault_unit(*member)));
+        let stays_on_server = reason == Reason::Evening && config.primary == Some(from);
+        let is_allowed = |device: DeviceId| {
+            config.holders().all(|holder| holder != device)
+                && (!stays_on_server || state.devices()[&device].sds == state.devices()[&from].sds)
+                && self.space.fits(config.pg, device)
+                && !state.is_slow(device)
+                && (self.may_receive)(device)
+        };
+        let to = levels.emptiest(&taken, is_allowed)?;
+        let after = levels.fill_with(to, bytes);
+        let is_better = match reason {
+            Reason::Evacuation => true,
+            Reason::Relief => after < levels.ceiling(to).min(levels.fill_with(from, 0)),
+            // Only if the gap shrinks by much: here, a move is worth its cost for no other reason.
+            Reason::Evening => {
+                after < levels.ceiling(to) && levels.fill_with(to, 2 * bytes) < levels.fill_with(from, 0)
+            }
+        };
+        is_better.then_some(to)
+    }
+}
+
+#[cfg(test)]
+mod tests;

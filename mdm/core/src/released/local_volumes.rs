@@ -1,0 +1,43 @@
+//! Samples of local volumes, and of changes of many groups in one command.
+
+use mdm_api::command::{AdminCommand, DaemonCommand};
+use mdm_api::config::{PgChange, PgChangeKind};
+use mdm_api::control::{DeviceReport, HeartbeatExtra};
+use mdm_api::epoch::Epoch;
+use mdm_api::feature::Feature;
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, StoragePoolId, VtreeId};
+use mdm_api::model::{LocalTrees, StoragePool, System, Volume};
+use mdm_api::recollection::RecollectionExtra;
+
+use super::records::{self, text};
+use super::{Golden, name_of};
+use crate::Command;
+
+const FIRST: PgId = PgId { pool: StoragePoolId(5), index: 65_536 };
+
+#[test]
+fn local_volumes_are_read_and_written_as_they_were_released() {
+    let mut golden = Golden::read("local_volumes.txt");
+    let add = AdminCommand::AddLocalVolume {
+        name: text("db"),
+        storage_pool: Some("pool".into()),
+        size_bytes: 1 << 30,
+        labels: [(text("key"), text("value"))].into(),
+        near: Some("sds1".into()),
+        band_bytes_max: Some(4 << 20),
+    };
+    let (proposer, kind) = (DeviceId(6), PgChangeKind::RemoveIsr(DeviceId(7)));
+    let change = PgChange { pg: FIRST, epoch: Epoch(2), proposer, incarnation: ProcessIncarnation(3), kind };
+    for command in [Command::Admin(add), Command::Daemon(DaemonCommand::ChangePgs(vec![change]))] {
+        assert_eq!(command.since(), Feature::LocalVolumes.log_rules());
+        golden.check(&name_of(&command), &command);
+    }
+    let local = Some(LocalTrees { band_bytes: 64 << 30, next_first: 65_792 });
+    golden.check("StoragePool", &StoragePool { local, ..records::pool() });
+    golden.check("Volume", &Volume { first_group: Some(FIRST.index), ..records::volume() });
+    golden.check("System", &System { takes_batches: true, ..records::system() });
+    golden.check("DeviceReport", &DeviceReport { local_bytes: 9, ..Default::default() });
+    golden.check("HeartbeatExtra", &HeartbeatExtra { local_groups: vec![(FIRST, 9)], ..Default::default() });
+    let local_trees = [(VtreeId(11), FIRST)].into();
+    golden.check("RecollectionExtra", &RecollectionExtra { local_trees, ..Default::default() });
+}
