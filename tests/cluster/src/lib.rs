@@ -9,6 +9,7 @@
 //! | [`shell`] | running commands, with their words in the error |
 //! | [`running`] | a command that runs beside a test |
 //! | [`system`] | a system under `dev`: started, asked, killed, taken down |
+//! | [`commands`] | commands for which `scli` has no verb |
 //! | [`nbd`] | a small NBD client of our own |
 //! | [`fio`] | `fio` and its reports |
 //! | [`tree`] | a tree of real files and its copies |
@@ -36,6 +37,7 @@
 pub mod blocked;
 pub mod blocks;
 pub mod clocks;
+pub mod commands;
 pub mod copies;
 pub mod document;
 pub mod figures;

@@ -106,6 +106,17 @@ fn a_coded_pool_has_a_way_out_in_1000_seeds() {
 }
 
 #[test]
+fn a_pool_with_local_volumes_fills_and_heals_like_others() {
+    run_fresh_seeds(&["--local-pool"], 10);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn a_pool_with_local_volumes_fills_and_heals_in_1000_seeds() {
+    run_seeds(&["--local-pool"], "random", 1000);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run_fresh_seeds(&["--jobs"], 20);
 }

@@ -20,6 +20,7 @@ use crate::host::operator::Operator;
 use crate::host::sdc::SdcHost;
 use crate::host::sds::{SdsHost, Slot};
 use crate::host::volume::Volume;
+use crate::layouts::striped_volume;
 use crate::net::NodeId;
 use crate::plan::{Fault, Plan};
 use crate::world::World;
@@ -163,13 +164,11 @@ pub fn build(world: &mut World) -> Result<(), String> {
     world.core.directory.places = plan.volumes as u8;
     for place in 0..plan.volumes {
         let size_bytes = plan.chunks << 20;
-        let add = AdminCommand::AddVolume {
-            name: format!("v{place}"),
-            storage_pool: Some(pools(&plan)[usize::from(plan.has_second_pool && place + 1 == plan.volumes)].into()),
-            size_bytes,
-            labels: Default::default(),
-        }
-        .thick_if(place == 0 && plan.faults.contains(&Fault::Thick));
+        let pool = Some(pools(&plan)[usize::from(plan.has_second_pool && place + 1 == plan.volumes)].into());
+        let add = match place == 0 && plan.faults.contains(&Fault::Thick) {
+            true => striped_volume("v0", pool, size_bytes).thick_if(true),
+            false => plan.add_volume(&format!("v{place}"), pool, size_bytes),
+        };
         let CommandAnswer::Volume { id, .. } = command(world, add)? else { return Err("no volume".to_owned()) };
         world.core.directory.volumes.push(id);
         // Some volumes are shared.

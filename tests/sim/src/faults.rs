@@ -40,7 +40,7 @@ mod passing_errors;
 mod rollbacks;
 mod sequences;
 mod slowness;
-mod snapshots;
+pub(crate) mod snapshots;
 mod trash;
 
 use guests::Guest;

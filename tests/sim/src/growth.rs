@@ -10,6 +10,7 @@ use crate::clock::{MS, SECOND, Time};
 use crate::cluster;
 use crate::faults::coding::CodingPlan;
 use crate::host::Host;
+use crate::layouts::Layouts;
 use crate::plan::Plan;
 use crate::run::{Outcome, play};
 use crate::trace::Trace;
@@ -96,6 +97,7 @@ impl Growth {
             linger: 0,
             faults: Vec::new(),
             coding: CodingPlan::default(),
+            layouts: Layouts::Striped,
             ..Plan::draw(seed)
         }
     }

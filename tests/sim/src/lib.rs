@@ -15,6 +15,7 @@ pub mod growth;
 pub mod history;
 pub mod host;
 pub mod jobs;
+pub mod layouts;
 pub mod marking;
 pub mod marks;
 pub mod net;

@@ -59,11 +59,15 @@ struct Args {
     with: Vec<Fault>,
     /// Kinds of faults that no seed has.
     #[arg(long, value_parser = kind, value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool"])]
+    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool", "local_pool"])]
     without: Vec<Fault>,
     /// Give every pool three copies, two of them in sync, as new pools have.
-    #[arg(long, conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool"])]
+    #[arg(long, conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool", "local_pool"])]
     three_copies: bool,
+    /// Mix local and striped volumes in every seed, or in none. By default, half of the seeds do.
+    #[arg(long, value_name = "true|false")]
+    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool", "local_pool"])]
+    mixed: Option<bool>,
     /// With one seed that fails: find out which faults it needs.
     #[arg(long)]
     shrink: bool,
@@ -86,6 +90,9 @@ struct Args {
     /// Run a pool with erasure coding that is full, has unequal servers, or loses shards.
     #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication", "shares", "full_pool"])]
     coded_pool: bool,
+    /// Run a pool with local volumes that fills up, loses a server, or gets ten new volumes each second.
+    #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication", "shares", "full_pool", "coded_pool"])]
+    local_pool: bool,
 }
 
 fn main() -> ExitCode {
@@ -106,6 +113,7 @@ fn main() -> ExitCode {
         with: args.with.clone(),
         without: args.without.clone(),
         three_copies: args.three_copies,
+        is_mixed: args.mixed,
         prints: args.trace,
     };
     match (args.seed, args.seeds, args.minutes) {
@@ -114,6 +122,7 @@ fn main() -> ExitCode {
         _ if args.shares => scenario(&args, "shares", share_seed, &sim::shares::REACHED),
         _ if args.full_pool => scenario(&args, "full-pool", full_pool_seed, &sim::full_pool::REACHED),
         _ if args.coded_pool => scenario(&args, "coded-pool", coded_pool_seed, &sim::full_pool::coded::REACHED),
+        _ if args.local_pool => scenario(&args, "local-pool", local_pool_seed, &sim::full_pool::local::REACHED),
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
@@ -145,6 +154,7 @@ fn besides(options: &Options) -> String {
     flag("with", &options.with)
         + &flag("without", &options.without)
         + if options.three_copies { " --three-copies" } else { "" }
+        + &options.is_mixed.map(|is_mixed| format!(" --mixed {is_mixed}")).unwrap_or_default()
 }
 
 fn shrink_one(seed: u64, options: &Options) -> ExitCode {
@@ -276,6 +286,11 @@ fn coded_pool_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
     (outcome.marks, outcome.failure)
 }
 
+fn local_pool_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
+    let outcome = sim::full_pool::local::run(seed, prints);
+    (outcome.marks, outcome.failure)
+}
+
 fn scenario(args: &Args, flag: &str, run: fn(u64, bool) -> (Marks, Option<String>), reached: &[&str]) -> ExitCode {
     let (begun, sum): (_, Mutex<(u64, Marks)>) = (Instant::now(), Mutex::default());
     let failures = for_seeds(args, |seed| {
@@ -301,6 +316,7 @@ fn many(args: &Args) -> ExitCode {
         with: args.with.clone(),
         without: args.without.clone(),
         three_copies: args.three_copies,
+        is_mixed: args.mixed,
         ..Options::default()
     };
     let with = besides(&options);

@@ -8,6 +8,7 @@ use sds_store::layout::Geometry;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::SYSTEM;
 use crate::faults::coding::CodingPlan;
+use crate::layouts::Layouts;
 use crate::rng::Rng;
 use crate::workload::Mix;
 
@@ -300,6 +301,8 @@ pub struct Plan {
     pub uses_trash: bool,
     /// Whether and how the pools encode their data.
     pub coding: CodingPlan,
+    /// Which volumes are local.
+    pub layouts: Layouts,
     /// Raft messages doubled, of a million.
     pub doubles_ppm: u64,
 }
@@ -375,6 +378,7 @@ impl Plan {
             shares_hosts: false,
             uses_trash: false,
             coding: CodingPlan::draw(seed),
+            layouts: Layouts::draw(seed),
             doubles_ppm: *rng.pick(&[0, 0, 50_000]),
             scrub_period_ms: *rng.pick(&[0, 10_000, 60_000]),
         };
@@ -605,6 +609,15 @@ impl Plan {
         self.faults.retain(|fault| *fault != Fault::Copies);
         if self.coding.is_on {
             self.make_room_for_rows();
+        }
+        self
+    }
+
+    /// The same plan with these layouts. In half of the seeds with local volumes, the load reaches a second band.
+    pub fn with_layouts(mut self, layouts: Layouts) -> Self {
+        self.layouts = layouts;
+        if matches!(layouts, Layouts::Mixed(seed) if Rng::new(seed ^ 0x4241_4e44).one_in(2)) {
+            self.chunks += 3;
         }
         self
     }

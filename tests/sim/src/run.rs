@@ -22,6 +22,7 @@ use crate::disk::{Damage, Disk};
 use crate::host::Host;
 use crate::host::sds::Slot;
 use crate::jobs::Coverage;
+use crate::layouts::Layouts;
 use crate::marks::Marks;
 use crate::panics::caught;
 use crate::plan::{Fault, Plan};
@@ -94,13 +95,18 @@ pub struct Options {
     pub without: Vec<Fault>,
     /// The pools have three copies, whatever it draws.
     pub three_copies: bool,
+    /// Some volumes are local, or none is, whatever it draws.
+    pub is_mixed: Option<bool>,
     /// Prints what happens.
     pub prints: bool,
 }
 
 /// Runs a seed. An assertion of the code that does not hold is a failure like others.
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let plan = Plan::with_disasters(seed);
+    let drawn = Plan::with_disasters(seed);
+    let chosen = options.is_mixed.map(|is_mixed| if is_mixed { Layouts::Mixed(seed) } else { Layouts::Striped });
+    let layouts = chosen.unwrap_or(drawn.layouts);
+    let plan = drawn.with_layouts(layouts);
     let mut plan = if options.three_copies { plan.with_three_copies() } else { plan }.with(&options.with);
     plan.faults.retain(|fault| !options.without.contains(fault));
     if plan.faults.is_empty() {

@@ -49,6 +49,7 @@
 mod coding;
 mod estimates;
 mod gains;
+mod local;
 mod projects;
 mod recovery;
 mod space;
@@ -71,6 +72,7 @@ use crate::faults::hardware;
 use crate::history::{BLOCK, Outcome};
 use crate::host::Host;
 use crate::host::stored_map::SystemDisk;
+use crate::layouts::Layouts;
 use crate::net::NodeId;
 use crate::plan::Plan;
 use crate::trace::Trace;
@@ -147,6 +149,7 @@ impl Story {
         plan.shares_hosts = number(words, "shared-hosts", 0)? == 1;
         plan.has_fault_sets = number(words, "fault-sets", 0)? == 1;
         plan.tiny_pages = number(words, "tiny-pages", 0)? != 0;
+        plan.layouts = if number(words, "local", 0)? == 1 { Layouts::Local } else { Layouts::Striped };
         (plan.fast_writes, plan.turn_time) = (true, 0);
         (plan.shares, plan.workers, plan.journal_bytes) = (1, 4, number(words, "journal-mib", 8)? << 20);
         plan.opening_threads = number(words, "opening-threads", 0)? as usize;

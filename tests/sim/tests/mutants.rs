@@ -155,6 +155,9 @@ fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
     if OF_CODED_POOLS.contains(&mutant) {
         return sim::full_pool::coded::run(seed, prints).failure;
     }
+    if mutant == Mutant::KeepLocalCopies {
+        return sim::full_pool::local::run(seed, prints).failure;
+    }
     if OF_JOBS.contains(&mutant) {
         return sim::jobs::run(seed, prints).failure;
     }
@@ -285,7 +288,9 @@ fn stories_find_statements_without_evidence() {
 }
 
 /// Seeds rarely find these. With each, its story fails or ends otherwise.
-const FOUND_BY_STORIES: [(Mutant, &str); 17] = [
+const FOUND_BY_STORIES: [(Mutant, &str); 19] = [
+    (Mutant::ForgetUnlistedGroups, "I66-groups-that-no-map-has-are-kept"),
+    (Mutant::RescueMakesGroupsAnew, "I66-rescue-from-a-map-older-than-a-growth"),
     (Mutant::LeadWhileBehind, "F39-rollback-of-the-last-seconds"),
     (Mutant::FillBeforeOrdered, "I59-position-moves-before-the-commit"),
     (Mutant::CompleteDespiteChange, "I59-position-changes-during-a-fill"),

@@ -8,6 +8,10 @@ use sim::run::{Options, run};
 /// Seeds of several kinds of clusters.
 const SEEDS: [u64; 4] = [1, 2, 3, 4];
 
+fn striped(with: &[Fault]) -> Options {
+    Options { with: with.to_vec(), is_mixed: Some(false), ..Options::default() }
+}
+
 fn in_another_process(seed: u64) -> String {
     let output =
         Command::new(env!("CARGO_BIN_EXE_sim")).args(["--seed", &seed.to_string()]).output().expect("sim runs");
@@ -50,19 +54,19 @@ fn a_hang_at_a_flapping_server_with_the_last_copies_is_explained() {
 /// In this seed every check of the statements falls into an outage of the server.
 #[test]
 fn a_dead_disk_in_a_flapping_server_needs_a_repair() {
-    assert_eq!(run(143_611_770_203_316, &Options::default()).failure, None);
+    assert_eq!(run(143_611_770_203_316, &striped(&[])).failure, None);
 }
 
 /// Two servers flap in this seed, and the managers notice only one of them.
 #[test]
 fn writes_that_hang_beside_a_flapping_server_do_not_advise_to_wait() {
-    assert_eq!(run(250_982_021_442_297, &Options::default()).failure, None);
+    assert_eq!(run(250_982_021_442_297, &striped(&[])).failure, None);
 }
 
 /// In this seed the only manager starts while a server of a full pool is cut off from it.
 #[test]
 fn a_manager_that_has_started_names_a_cut_link_before_disks_are_added() {
-    assert_eq!(run(250_982_021_441_947, &Options::default()).failure, None);
+    assert_eq!(run(250_982_021_441_947, &striped(&[])).failure, None);
 }
 
 /// In this seed a copy with a bad block is the only one in sync for 20 ms, and the next copy is made from it.
@@ -86,7 +90,7 @@ fn the_remedies_heal_a_full_pool_although_a_new_disk_has_to_wait_for_its_server(
 /// In this seed most answers of a server come only when its link is up again.
 #[test]
 fn the_disks_of_a_server_that_flaps_are_not_marked_as_slow() {
-    assert_eq!(run(147_067_582_996_313, &Options::default()).failure, None);
+    assert_eq!(run(147_067_582_996_313, &striped(&[])).failure, None);
 }
 
 /// In this seed only one holder is short of space after the discards, and no write waits any more.
@@ -98,13 +102,13 @@ fn stripes_shrink_for_a_small_holder_although_their_primaries_have_space() {
 /// In this seed a holder loses a page of its chunk table, and then replays the deletion of some pages of a shard layer.
 #[test]
 fn a_shard_layer_without_pages_is_deleted() {
-    assert_eq!(run(75_562_819_020_957, &Options { with: vec![Fault::Code], ..Options::default() }).failure, None);
+    assert_eq!(run(75_562_819_020_957, &striped(&[Fault::Code])).failure, None);
 }
 
 /// In this seed a fill needs a holder whose server has lost both the managers and its disk.
 #[test]
 fn nobody_is_told_to_wait_for_a_fill_that_depends_on_a_server_without_managers() {
-    assert_eq!(run(5_048_905_557_439, &Options { with: vec![Fault::Code], ..Options::default() }).failure, None);
+    assert_eq!(run(5_048_905_557_439, &striped(&[Fault::Code])).failure, None);
 }
 
 fn failure_with_capacity(seed: u64) -> Option<String> {

@@ -10,12 +10,10 @@ use anyhow::{Context, ensure};
 use cluster::clocks::Clocks;
 use cluster::released::{FIFTH, Release};
 use cluster::system::{System, with_stored};
-use cluster::{programs, shell};
+use cluster::{commands, programs, shell};
 use mdm_api::command::AdminCommand;
-use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::model::{AccessMode, Limits};
 use mdm_api::share::ShareCommand;
-use mdm_client::{Connector, MdmClient, Members, pki};
 use serde_json::Value;
 
 use crate::formats::wait_for_devices;
@@ -133,24 +131,8 @@ pub fn add_new_objects(system: &System) -> anyhow::Result<()> {
     system.scli(&["sdc", "deny-jobs", "sdc1"])?;
     let (access, limits) = (AccessMode::ReadWrite, Limits::default());
     let add = ShareCommand::AddUser { volume: "uploads".into(), sdc: "sdc2".into(), access, limits };
-    change(system, AdminCommand::Share(add))?;
+    commands::send(system, [AdminCommand::Share(add)])?;
     ["protection", "share", "trash"].into_iter().try_for_each(|noun| {
         shell::wait_until(&format!("{noun} list has a row"), TIMEOUT, || Ok(!list(system, noun)?.is_empty()))
-    })
-}
-
-/// Sends a command for which `scli` has no verb.
-fn change(system: &System, command: AdminCommand) -> anyhow::Result<()> {
-    let authority = std::fs::read_to_string(system.variable("ASHLAR_CA")?)?;
-    let connector = Connector::new(pki::client_config(&authority, None)?, PeerRole::Tool, None);
-    let members = Members::new(system.variable("ASHLAR_MDM")?.split(',').map(str::to_owned).collect());
-    let password = mdm_net::small_file::read_password(beside(system, "sys/admin-password"))?;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let login = Request::Login { user: "admin".to_owned(), password };
-        let answer = MdmClient::start(connector.clone(), members.clone(), None).request(login, TIMEOUT).await?;
-        let Response::LoggedIn { token, .. } = answer else { anyhow::bail!("unexpected answer to a login") };
-        let client = MdmClient::start(connector, members, Some(token));
-        client.request(Request::Admin { request_id: 1, command }, TIMEOUT).await?;
-        Ok(())
     })
 }

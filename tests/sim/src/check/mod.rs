@@ -5,6 +5,7 @@ pub mod copies;
 pub mod known_damage;
 mod last_copies;
 pub mod linear;
+mod local_groups;
 pub mod protocol;
 mod shard_orders;
 pub mod snapshots;
@@ -92,7 +93,7 @@ pub struct Watch {
     /// The newest revision that any metadata manager has had.
     pub revision: Revision,
     newest: BTreeMap<PgId, PgConfig>,
-    /// Those of these groups that went with the last volume of their pool.
+    /// Those of these groups that went with the last volume of their pool or of their tree.
     discarded: BTreeSet<PgId>,
     by_epoch: BTreeMap<(PgId, Epoch), PgConfig>,
     terms: BTreeMap<(PgId, Term), (Option<DeviceId>, ProcessIncarnation)>,
@@ -105,6 +106,7 @@ pub struct Watch {
     generations: BTreeMap<(VolumeId, SdcId), AttachGeneration>,
     fenced: BTreeMap<(VolumeId, SdcId), AttachGeneration>,
     take_overs: take_overs::TakeOvers,
+    local_groups: local_groups::LocalGroups,
     next_session: u32,
     /// Volumes that are limited to reading, and from which moment of the history on.
     pub read_only: BTreeMap<VolumeId, u64>,
@@ -195,6 +197,9 @@ impl Watch {
             }
         }
         if is_news {
+            if let Err(text) = self.local_groups.check(state, marks) {
+                return self.fail(now, text);
+            }
             self.note_fences(state);
             self.discarded = self.newest.keys().filter(|pg| state.pg(**pg).is_none()).copied().collect();
             self.revision = state.revision();

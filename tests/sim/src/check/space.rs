@@ -54,8 +54,11 @@ impl World {
     pub(crate) fn await_space(&mut self, percent: u64, bound: Time) -> Result<(), String> {
         let end = self.core.now + bound;
         while self.core.watch.failure.is_none()
-            && let Some(text) =
-                self.wasted_space(percent).or_else(|| self.unnamed_shards()).or_else(|| self.false_alert())
+            && let Some(text) = self
+                .wasted_space(percent)
+                .or_else(|| self.unnamed_shards())
+                .or_else(|| self.stray_copy())
+                .or_else(|| self.false_alert())
         {
             if self.core.now >= end {
                 return Err(self.wrong(&text));

@@ -184,12 +184,7 @@ impl World {
         let sdc = ObjectRef(guest.sdc.to_string());
         Some(match guest.step {
             Step::Yield => AdminCommand::RenameVolume { volume: host, name: guest.other.clone() },
-            Step::Add => AdminCommand::AddVolume {
-                name: guest.name.clone(),
-                storage_pool: Some("pool".into()),
-                size_bytes: guest.chunks << 20,
-                labels: Default::default(),
-            },
+            Step::Add => self.core.plan.add_volume(&guest.name, Some("pool".into()), guest.chunks << 20),
             Step::Map => AdminCommand::MapVolume {
                 volume: volume?,
                 sdc,

@@ -35,12 +35,16 @@ pub(super) struct Taken {
     is_trashed: bool,
 }
 
+pub(crate) fn snapshot_of(volume: VolumeId, name: &str) -> AdminCommand {
+    let volume = ObjectRef(volume.to_string());
+    let snapshots = vec![NewSnapshot { volume, name: name.to_owned(), labels: Default::default() }];
+    AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }
+}
+
 impl World {
     /// Takes a snapshot of the volume at this place, and waits for it.
     pub(crate) fn take_snapshot(&mut self, place: usize, name: &str) -> Result<(), String> {
-        let volume = ObjectRef(self.core.directory.volumes[place].to_string());
-        let snapshots = vec![NewSnapshot { volume, name: name.to_owned(), labels: Default::default() }];
-        cluster::command(self, AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }).map(drop)
+        cluster::command(self, snapshot_of(self.core.directory.volumes[place], name)).map(drop)
     }
 
     pub(crate) fn remove_snapshot(&mut self, name: &str) -> Result<(), String> {

@@ -17,6 +17,7 @@ use crate::clock::SECOND;
 use crate::cluster::{self, add_device, command};
 use crate::faults::coding::{CodingPlan, coding_command};
 use crate::faults::speed_command;
+use crate::layouts::Layouts;
 use crate::net::NodeId;
 use crate::plan::Plan;
 use crate::rng::Rng;
@@ -97,6 +98,8 @@ pub fn run(seed: u64, prints: bool) -> Outcome {
         upgrade_ms: 0,
         faults: Vec::new(),
         coding: CodingPlan::default(),
+        // Only striped volumes are encoded.
+        layouts: Layouts::Striped,
         has_fault_sets: false,
         shares_hosts: false,
         has_second_pool: false,

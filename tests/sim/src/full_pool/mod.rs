@@ -3,6 +3,7 @@
 //! Three volumes take part: a database with snapshots, files of which most are deleted, and one that only grows.
 
 pub mod coded;
+pub mod local;
 
 use std::ops::Range;
 

@@ -29,6 +29,7 @@ use crate::host::control::{Control, Received};
 use crate::host::erasure::{self, Erasure};
 use crate::host::links::{Links, joined, opening};
 use crate::host::stored_map::StoredMap;
+use crate::layouts::Layouts;
 use crate::marks::Marks;
 use crate::net::{ConnId, Frame, NodeId, Port, Signal};
 use crate::rng::Rng;
@@ -389,6 +390,10 @@ impl SdsHost {
             limits.slice_layers = 4;
             limits.dirty_pages_max = 4;
             limits.page_layers = 2;
+        }
+        // Seeds have far fewer groups than it takes to fill the usual limit.
+        if core.plan.layouts != Layouts::Striped {
+            limits.proposal_batches_max = 1;
         }
         data_node.set_work_limits(limits);
         data_node.set_opening_threads(core.plan.opening_threads);

@@ -94,12 +94,7 @@ struct Scenario<'a> {
 impl<'a> Scenario<'a> {
     fn build(world: &'a mut World) -> Result<Self, String> {
         cluster::build(world)?;
-        let add = Admin::AddVolume {
-            name: NAME.to_owned(),
-            storage_pool: None,
-            size_bytes: 1 << 20,
-            labels: BTreeMap::new(),
-        };
+        let add = world.core.plan.add_volume(NAME, None, 1 << 20);
         let CommandAnswer::Volume { id: volume, .. } = cluster::command(world, add)? else {
             return Err("no volume".to_owned());
         };

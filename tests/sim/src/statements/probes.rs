@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::command::{AdminCommand, CommandAnswer};
+use mdm_api::command::CommandAnswer;
 use mdm_api::ids::VolumeId;
 use mdm_api::placement::CHUNK_BYTES;
 
@@ -132,8 +132,8 @@ impl World {
         if !(1..=FILLED_CHUNKS_MAX).contains(&chunks) {
             return Ok(true);
         }
-        let (name, size_bytes) = ("filler".to_owned(), chunks * CHUNK_BYTES);
-        let add = AdminCommand::AddVolume { name, storage_pool: None, size_bytes, labels: Default::default() };
+        let size_bytes = chunks * CHUNK_BYTES;
+        let add = self.core.plan.add_volume("filler", None, size_bytes);
         let CommandAnswer::Volume { id, .. } = command(self, add)? else { return Err("no volume".to_owned()) };
         let (sdc, node) =
             self.core.directory.sdc_ids.first_key_value().map(|(id, at)| (*id, *at)).ok_or("no client")?;

@@ -55,7 +55,7 @@ impl Story {
                 Ok(self.operate(set))
             }
             ["sprinkle", most] => self.sprinkle(parsed(most)?),
-            _ => Err("no such command".to_owned()),
+            _ => self.local_command(words),
         }
     }
 
