@@ -41,7 +41,8 @@ fn chunk(index: u64) -> Vec<u8> {
 
 #[test]
 fn a_local_volume_grows_survives_each_server_and_is_exported_without_managers() {
-    let options = Options { mdm: 1, devices: 1, device_size: "512MiB", volumes: vec![], ..Options::default() };
+    let options =
+        Options { mdm: 1, devices: 1, device_size: "512MiB", volumes: vec!["striped:8MiB"], ..Options::default() };
     with_system(&options, |system| {
         commands::send(system, [local("db", 6 * MIB, Some("sds1"), Some(BAND_BYTES_MIN))])?;
         let mut client = connect(system, "db")?;
@@ -92,7 +93,7 @@ fn export_without_managers(devices: &[PathBuf], content: &[u8]) -> anyhow::Resul
 #[test]
 #[ignore = "speed: kills a server that has as many local copies as it may have"]
 fn writes_pause_for_under_3_s_at_the_full_budget_of_local_copies() {
-    let options = Options { device_size: "8GiB", volumes: vec![], ..Options::default() };
+    let options = Options { device_size: "8GiB", volumes: vec!["striped:8MiB"], ..Options::default() };
     with_system(&options, |system| {
         let add = |number: u32| local(&format!("v{number}"), 256 * MIB, None, Some(BAND_BYTES_MIN));
         commands::send(system, (0..48).map(add))?;
@@ -118,7 +119,7 @@ fn writes_pause_for_under_3_s_at_the_full_budget_of_local_copies() {
 #[test]
 #[ignore = "long: writes 4 GiB, and prints the longest wait"]
 fn a_writer_at_full_speed_fills_twice_the_capacity_of_its_host() {
-    let options = Options { mdm: 1, sds: 6, devices: 1, volumes: vec![], ..Options::default() };
+    let options = Options { mdm: 1, sds: 6, devices: 1, volumes: vec!["striped:8MiB"], ..Options::default() };
     with_system(&options, |system| {
         commands::send(system, [local("large", 2048 * MIB, Some("sds1"), None)])?;
         let mut client = connect(system, "large")?;

@@ -91,25 +91,25 @@ pub(crate) struct Paces(BTreeMap<StoragePoolId, Pace>);
 impl Paces {
     /// One server's reports, and the ones that it gave before.
     pub(crate) fn count(&mut self, now: Nanos, before: &[ResyncReport], next: &[ResyncReport]) {
-        let known: BTreeMap<PgId, &ResyncReport> = before.iter().map(|report| (report.pg, report)).collect();
-        let mut copied: BTreeMap<StoragePoolId, u64> = BTreeMap::new();
+        let mut gone: BTreeMap<PgId, &ResyncReport> = before.iter().map(|report| (report.pg, report)).collect();
+        // Each pool's copied layers, and whether bytes were copied in it.
+        let mut copied: BTreeMap<StoragePoolId, (u64, bool)> = BTreeMap::new();
         for report in next {
-            let had = known.get(&report.pg).map_or(0, |report| report.chunks_done);
-            *copied.entry(report.pg.pool).or_insert(0) += report.chunks_done.saturating_sub(had);
+            let (chunks, bytes) = gone.remove(&report.pg).map_or((0, 0), |had| (had.chunks_done, had.bytes_done));
+            let (sum, has_progress) = copied.entry(report.pg.pool).or_default();
+            *sum += report.chunks_done.saturating_sub(chunks);
+            *has_progress |= report.bytes_done > bytes;
         }
         // A group that has gone from the reports has, as a rule, got the rest.
-        for report in known.values().filter(|report| next.iter().all(|other| other.pg != report.pg)) {
+        for report in gone.values() {
             let rest = report.chunks_total.saturating_sub(report.chunks_done);
             let was_interrupted = rest > LAST_LAYERS_MAX;
-            *copied.entry(report.pg.pool).or_insert(0) += if was_interrupted { 0 } else { rest };
+            copied.entry(report.pg.pool).or_default().0 += if was_interrupted { 0 } else { rest };
         }
-        for (pool, chunks) in copied {
-            self.0.entry(pool).or_insert_with(|| Pace::new(now)).count(now, chunks);
-        }
-        let has_more =
-            |report: &&ResyncReport| report.bytes_done > known.get(&report.pg).map_or(0, |had| had.bytes_done);
-        for report in next.iter().filter(has_more) {
-            self.0.entry(report.pg.pool).and_modify(|pace| pace.progress_at = Some(now));
+        for (pool, (chunks, has_progress)) in copied {
+            let pace = self.0.entry(pool).or_insert_with(|| Pace::new(now));
+            pace.count(now, chunks);
+            pace.progress_at = has_progress.then_some(now).or(pace.progress_at);
         }
     }
 
