@@ -1,3 +1,5 @@
+//! Local copies leave full devices, and then stay where they are.
+
 use std::collections::BTreeMap;
 
 use mdm_api::command::AdminCommand;

@@ -1,3 +1,5 @@
+//! Local groups come and go with their trees, and old daemons never meet one.
+
 use mdm_api::command::{AdminCommand, CommandAnswer, NewSnapshot};
 use mdm_api::control::PeerRole;
 use mdm_api::model::{AccessMode, Limits};
