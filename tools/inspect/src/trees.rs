@@ -41,8 +41,9 @@ impl Tree {
 pub struct Trees {
     pub trees: BTreeMap<VtreeId, Tree>,
     pools: BTreeMap<StoragePoolId, GroupCount>,
-    /// For the local trees of each pool, a bit for each size of band with which all their chunks are in their groups.
-    bands: BTreeMap<StoragePoolId, u64>,
+    /// For each local tree, a bit for each size of band with which all its chunks are in their groups. The trees of a pool may differ in
+    /// that, if a rescue has lost the pool's first band.
+    bands: BTreeMap<VtreeId, u64>,
 }
 
 /// From one round up to more than any device holds.
@@ -110,16 +111,16 @@ impl Trees {
             let layout = Layout::local(PgId { index, ..pg }, layer.chunk.vtree, *band);
             layout.is_some_and(|layout| layout.group_of(layer.chunk.index) == pg)
         };
-        let bands = self.bands.entry(pg.pool).or_insert(ALL_BANDS);
+        let bands = self.bands.entry(layer.chunk.vtree).or_insert(ALL_BANDS);
         *bands = (0..u64::BITS).map(|bit| 1 << bit).filter(|band| *bands & band != 0).filter(fits).sum();
     }
 
-    /// Where the chunks of a tree lie. Without `band_bytes`, a local tree gets the smallest band that fits its pool: with a larger one,
+    /// Where the chunks of a tree lie. Without `band_bytes`, a local tree gets the smallest band that fits its chunks: with a larger one,
     /// the chunks of an absent band would be looked for in a group that is here, and read as zeros.
     pub fn layout(&self, vtree: VtreeId, band_bytes: Option<u64>) -> Option<Layout> {
         let Tree { pool, first_group, .. } = *self.trees.get(&vtree)?;
         let Some(index) = first_group else { return Layout::striped(pool, vtree, self.pools.get(&pool)?.get()?) };
-        let possible = *self.bands.get(&pool)?;
+        let possible = *self.bands.get(&vtree)?;
         let band_bytes = band_bytes.unwrap_or(possible.isolate_lowest_one());
         Layout::local(PgId { pool, index }, vtree, band_bytes).filter(|_| possible & band_bytes != 0)
     }
@@ -174,5 +175,20 @@ mod tests {
             }
             assert_eq!(count.get(), Some(groups));
         }
+    }
+
+    #[test]
+    fn each_local_tree_of_a_pool_shows_its_own_band() {
+        let mut trees = Trees::default();
+        let layouts = [(65_536, 4 << 20), (65_792, 16 << 20)].map(|(index, band_bytes)| {
+            Layout::local(PgId { index, ..PgId::default() }, VtreeId(index.into()), band_bytes).unwrap()
+        });
+        for (layout, index) in layouts.iter().flat_map(|layout| (0..32).map(move |index| (layout, index))) {
+            let (pg, chunk) = (layout.group_of(index), ChunkId { vtree: layout.vtree(), index });
+            trees.place(pg, LayerKey { chunk, ..LayerKey::default() });
+            trees.trees.entry(chunk.vtree).or_default().first_group = pg.first_of_tree();
+        }
+        assert_eq!(layouts.map(|layout| trees.layout(layout.vtree(), None)), layouts.map(Some));
+        assert_eq!(trees.layout(layouts[0].vtree(), Some(16 << 20)), None);
     }
 }

@@ -87,8 +87,9 @@ impl Volume {
         let layout = trees.layout(vtree, band_bytes).context(unknown)?;
         if tree.first_group.is_some() && band_bytes.is_none() {
             eprintln!(
-                "inspect: tree {vtree} is local, and the size of its bands is inferred from its data. If placement groups are \
-                 missing although you have named all devices, specify --band"
+                "inspect: tree {vtree} is local, and its bands are taken to be as small as its data allows. If placement groups are \
+                 missing although you have named all devices, try a larger --band: it is usually the largest power of two within an \
+                 eighth of the pool's smallest device"
             );
         }
         let mut layers: Vec<SnapSeq> = layers.iter().copied().map(SnapSeq).collect();
