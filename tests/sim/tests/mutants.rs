@@ -322,5 +322,9 @@ fn stories_find_the_mutants_that_seeds_rarely_find() {
         choose(None);
         happened == Ok(told)
     };
-    assert_eq!(Vec::from_iter(FOUND_BY_STORIES.into_iter().filter(is_missed)), []);
+    let wanted = std::env::var("MUTANT").ok();
+    let is_wanted = |(mutant, _): &(Mutant, &str)| {
+        wanted.as_ref().is_none_or(|names| names.split(',').any(|name| name == format!("{mutant:?}")))
+    };
+    assert_eq!(Vec::from_iter(FOUND_BY_STORIES.into_iter().filter(is_wanted).filter(is_missed)), []);
 }
