@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::formats::wait_for_devices;
 use crate::peers::{check_project_account, wait_for_policies, wait_whole};
 use crate::{TIMEOUT, VOLUME_FIELDS};
-use crate::{beside, check_contents, check_list, check_objects, checksums, list, read, sum};
+use crate::{check_contents, check_list, check_objects, checksums, list, read, sum};
 
 const DAY_S: u64 = 24 * 3600;
 /// The fields of each stored list that are neither measured nor change with time.
