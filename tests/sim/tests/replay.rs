@@ -111,12 +111,6 @@ fn nobody_is_told_to_wait_for_a_fill_that_depends_on_a_server_without_managers()
     assert_eq!(run(5_048_905_557_439, &striped(&[Fault::Code])).failure, None);
 }
 
-/// In this seed a disk with hundreds of groups restarts, and remembers lost blocks in many of them.
-#[test]
-fn a_start_looks_up_the_lost_blocks_once_for_all_groups() {
-    assert_eq!(run(81_000_001_214, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
-}
-
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

@@ -11,6 +11,7 @@ use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_api::stripe::shard_group;
 use sds_replica::{Action as ReplicaAction, Context, Event as ReplicaEvent, Identity, Leases, Replica};
+use sds_store::store::Store;
 
 use super::Node;
 use super::managers::Scope;
@@ -251,8 +252,9 @@ impl Node {
         let State { process, devices, groups, .. } = &mut self.state;
         let Some(incarnation) = process.incarnation() else { return };
         let Some(recovered) = devices.begin_copy(pg, device) else { return };
+        let lost = devices.store(device).into_iter().flat_map(Store::remembered_losses).filter(|(of, ..)| *of == pg);
         let identity = Identity { pg, device, server: process.sds(), incarnation };
-        groups.add(identity, recovered, devices.take_losses(pg, device).into_iter());
+        groups.add(identity, recovered, lost.map(|(_, layer, blocks)| (layer, blocks)));
     }
 
     /// Removes the replica; its pending requests are retried elsewhere.
