@@ -111,6 +111,18 @@ fn nobody_is_told_to_wait_for_a_fill_that_depends_on_a_server_without_managers()
     assert_eq!(run(5_048_905_557_439, &striped(&[Fault::Code])).failure, None);
 }
 
+/// In this seed a disk with hundreds of groups restarts, and remembers lost blocks in many of them.
+#[test]
+fn a_start_looks_up_the_lost_blocks_once_for_all_groups() {
+    assert_eq!(run(81_000_001_214, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
+}
+
+/// In this seed a volume is limited to reading while a client that was cut off is being unmapped from it.
+#[test]
+fn no_write_follows_a_limit_to_reading_that_was_set_during_an_unmap() {
+    assert_eq!(run(81_000_001_606, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

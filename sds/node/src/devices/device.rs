@@ -9,6 +9,7 @@ use mdm_api::erasure::ErasureProgress;
 use mdm_api::ids::{DeviceIncarnation, PgId};
 use mdm_api::usage::Latency;
 use sds_api::block::LayerKey;
+use sds_api::blockmap::BlockMap;
 use sds_api::id_table::IdTable;
 use sds_replica::{ClientRef, Recovered};
 use sds_store::error::FormatError;
@@ -75,6 +76,8 @@ pub(crate) struct Open {
     pub(super) facts: Facts,
     /// What was found of groups for which there is no replica yet.
     pub(super) recovered: BTreeMap<PgId, Recovered>,
+    /// The lost blocks of these groups. They are sorted by group once, when the first replica begins.
+    pub(super) losses: Option<BTreeMap<PgId, Vec<(LayerKey, BlockMap)>>>,
     /// What is still to be done about the verdict.
     pub(super) doubts: Doubts,
     /// The system has accepted this opening. Until then its journal is held, so that openings of which no manager hears

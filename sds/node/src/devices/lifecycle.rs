@@ -310,7 +310,17 @@ impl Devices {
         let mut store = *store;
         store.follow_branches(self.branches.clone());
         let (latency, fast_reads) = (Latency::default(), IdTable::default());
-        let open = Open { store, facts, recovered, doubts, is_accepted: false, latency, fast_reads, estimate: None };
+        let open = Open {
+            store,
+            facts,
+            recovered,
+            losses: None,
+            doubts,
+            is_accepted: false,
+            latency,
+            fast_reads,
+            estimate: None,
+        };
         slot.stage = Stage::Open(Box::new(open));
         let text = format!("device {device} at {}: open, {}", slot.path, describe(verdict));
         let severity = if verdict == Verdict::Clean { Severity::Information } else { Severity::Warning };

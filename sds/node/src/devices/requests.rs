@@ -58,6 +58,19 @@ impl Devices {
         Some(recovered)
     }
 
+    /// The blocks that the device remembers as lost, for a replica that begins.
+    pub(crate) fn take_losses(&mut self, pg: PgId, device: DeviceId) -> Vec<(LayerKey, BlockMap)> {
+        let Some(open) = self.open_mut(device) else { return Vec::new() };
+        let losses = open.losses.get_or_insert_with(|| {
+            let mut by_group: BTreeMap<PgId, Vec<_>> = BTreeMap::new();
+            for (pg, layer, blocks) in open.store.inner().remembered_losses() {
+                by_group.entry(pg).or_default().push((layer, blocks));
+            }
+            by_group
+        });
+        losses.remove(&pg).unwrap_or_default()
+    }
+
     /// The device's copy of the group is in sync, or gone.
     pub(crate) fn end_new_copy(&mut self, pg: PgId, device: DeviceId) {
         if let Some(open) = self.open_mut(device) {

@@ -11,7 +11,6 @@ use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_api::stripe::shard_group;
 use sds_replica::{Action as ReplicaAction, Context, Event as ReplicaEvent, Identity, Leases, Replica};
-use sds_store::store::Store;
 
 use super::Node;
 use super::managers::Scope;
@@ -252,9 +251,8 @@ impl Node {
         let State { process, devices, groups, .. } = &mut self.state;
         let Some(incarnation) = process.incarnation() else { return };
         let Some(recovered) = devices.begin_copy(pg, device) else { return };
-        let lost = devices.store(device).into_iter().flat_map(Store::remembered_losses).filter(|(of, ..)| *of == pg);
         let identity = Identity { pg, device, server: process.sds(), incarnation };
-        groups.add(identity, recovered, lost.map(|(_, layer, blocks)| (layer, blocks)));
+        groups.add(identity, recovered, devices.take_losses(pg, device).into_iter());
     }
 
     /// Removes the replica; its pending requests are retried elsewhere.
