@@ -4,6 +4,7 @@
 
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::epoch::Revision;
+use mdm_api::feature::Feature;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{AccessMode, LOCK_LABEL, Origin};
@@ -21,9 +22,10 @@ impl State {
         if found.is_read_only() != is_limited {
             self.change_limit(id, access);
         }
+        // P8: a client that is being unmapped can write until its fence holds. Earlier rules did not wait for it.
+        let awaits_unmaps = is_limited && self.log_rules >= Feature::LocalVolumes.log_rules();
         // A retry after a timeout waits for the same fences.
-        let waiting =
-            self.mappings.values().filter(|mapping| mapping.volume == id && !mapping.revoked && !mapping.fenced);
+        let waiting = self.mappings_of(id).filter(|mapping| !mapping.fenced && (awaits_unmaps || !mapping.revoked));
         let (sdcs, fences): (Vec<SdcId>, Vec<Revision>) =
             waiting.map(|mapping| (mapping.sdc, mapping.fence_revision)).unzip();
         match fences.into_iter().max() {
@@ -111,6 +113,17 @@ mod tests {
         limit(&mut world, volume, AccessMode::ReadWrite).unwrap();
         let access = [writer, reader, later].map(|sdc| mapping(&world, volume, sdc).access);
         assert_eq!(access, [AccessMode::ReadWrite, AccessMode::ReadOnly, AccessMode::ReadWrite]);
+    }
+
+    #[test]
+    fn a_limit_to_reading_waits_for_a_client_that_is_being_unmapped() {
+        let mut world = World::new(3, 1, 2, 16);
+        let (volume, writer) = (world.add_volume("db", GIB), world.add_sdc(1));
+        world.map(volume, writer).unwrap();
+        open(&mut world, volume, writer, 5);
+        let unmapping = world.admin(AdminCommand::UnmapVolume { volume: id(volume.0), sdc: None }).unwrap();
+        assert_eq!(limit(&mut world, volume, AccessMode::ReadOnly), Ok(unmapping));
+        assert_eq!(limit(&mut world, volume, AccessMode::ReadWrite), object(volume.0));
     }
 
     #[test]
