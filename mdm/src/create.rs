@@ -52,7 +52,15 @@ pub fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
 pub fn create(config_path: &Path, name: &str, password: &str, with_token: bool) -> anyhow::Result<Created> {
     let config = Config::read(config_path)?;
     let directory = Directory::open(&config.data_directory, true, Duration::ZERO)?;
-    create_in(&config, &directory, SystemId(mdm_net::clock::random_id()?), name, password, with_token)
+    let system = SystemId(mdm_net::clock::random_id()?);
+    create_in(&config, &directory, system, name, password, Purpose::NewSystem { with_token })
+}
+
+/// What an empty system is created for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    NewSystem { with_token: bool },
+    Rescue,
 }
 
 /// As [`create`], with a given system id.
@@ -62,7 +70,7 @@ pub(crate) fn create_in(
     system: SystemId,
     name: &str,
     password: &str,
-    with_token: bool,
+    purpose: Purpose,
 ) -> anyhow::Result<Created> {
     directory.demand_empty()?;
     directory.clear_log()?;
@@ -70,6 +78,7 @@ pub(crate) fn create_in(
     let id = first_mdm_id(system);
     let authority = Authority::create(system)?;
     let (key_pem, request_pem) = pki::new_request()?;
+    let with_token = purpose == Purpose::NewSystem { with_token: true };
     let secret = if with_token { Some(new_join_secret(&mdm_net::clock::random()?)) } else { None };
     // It gets one with a number of the system's when it runs.
     let terms = Terms { serial: id.0, until_s: clock::now()?.wall_s + CERTIFICATE_S };
@@ -93,6 +102,7 @@ pub(crate) fn create_in(
         store: format!("{:016x}", create.mdm_store_id),
         peers: Vec::new(),
         log: None,
+        is_being_rescued: purpose == Purpose::Rescue,
     };
     let mut actions = Vec::new();
     let mut node = Node::create(run::settings(&member)?, &create, clock::now()?, &mut actions)?;

@@ -46,6 +46,9 @@ pub struct MemberFile {
     /// The folder of its log, if `mdm rescue` has made a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
+    /// Its log holds the empty system with which `mdm rescue --map` begins, and must not be served.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_rescued: bool,
 }
 
 impl MemberFile {
@@ -347,6 +350,7 @@ mod tests {
             store: String::new(),
             peers: Vec::new(),
             log: None,
+            is_being_rescued: false,
         };
         let mut log = directory.log(&member).unwrap();
         let segment = "log-0000000000000001".to_owned();

@@ -55,6 +55,7 @@ pub fn join(config_path: &Path, token: &str, tie_breaker: bool) -> anyhow::Resul
         store: format!("{store_id:016x}"),
         peers: peers.map(|peer| (peer.id.to_string(), peer.address.clone())).collect(),
         log: None,
+        is_being_rescued: false,
     };
     let mut actions = Vec::new();
     let mut node = Node::join(run::settings(&member)?, StoreId(store_id), clock::now()?, &mut actions)?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::MdmId;
 use mdm_client::{Connector, MdmClient};
@@ -59,6 +59,10 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
         Places::of(daemon::files::raise().context("cannot raise the limit of open files")?);
     let directory = Directory::open(&config.data_directory, false, LOCK_TIMEOUT)?;
     let member = directory.member()?;
+    ensure!(
+        !member.is_being_rescued,
+        "the rescue of this manager has not finished, so it knows no volumes: run `mdm rescue --map` again"
+    );
     let identity = directory.identity()?;
     // The ports first: one that is in use is found before anything is written.
     let control = bind(config.listen, "listen").await?;

@@ -23,7 +23,7 @@ use mdm_core::state::UNNUMBERED;
 use mdm_node::{CreateSystem, join_secret_hash, new_join_secret};
 
 use crate::config::Config;
-use crate::create::{create_in, read_password};
+use crate::create::{Purpose, create_in, read_password};
 use crate::directory::Directory;
 use crate::event_loop::join_token;
 use crate::password;
@@ -56,7 +56,7 @@ impl Source {
     /// Creates the empty system, unless an interrupted rescue has. Servers that have joined it then need not join again.
     pub(super) fn create_manager(&self, config: &Config, directory: &Directory) -> anyhow::Result<()> {
         if !directory.has_member() {
-            create_in(config, directory, self.system.id, &self.system.name, &self.password, false)?;
+            create_in(config, directory, self.system.id, &self.system.name, &self.password, Purpose::Rescue)?;
         }
         Ok(())
     }

@@ -185,7 +185,7 @@ fn show(obstacles: &[Obstacle], since: &mut BTreeMap<String, Instant>, shown: &m
 /// The system goes on: from the moment on at which the new log is named.
 fn go_on(directory: &Directory, member: &MemberFile, old: &Node, state: State) -> anyhow::Result<()> {
     let store = mdm_net::clock::random_id()?;
-    let member = MemberFile { peers: Vec::new(), ..member.with_log(store) };
+    let member = MemberFile { peers: Vec::new(), is_being_rescued: false, ..member.with_log(store) };
     directory.remove_other_logs()?;
     let mut actions = Vec::new();
     let settings = run::settings(&member)?;

@@ -18,11 +18,15 @@ fn config(system: &System, node: &str) -> PathBuf {
     system.directory().join(format!("{node}.toml"))
 }
 
-fn rescue(system: &System, mdm: &str) -> anyhow::Result<Command> {
-    // It waits for a minute after the last leader, and without end for servers that it does not hear.
-    let mut command = shell::limited(4 * TIMEOUT, &programs::path("mdm")?.display().to_string(), &["rescue"]);
-    command.arg("--config").arg(config(system, mdm));
+fn mdm(system: &System, node: &str, verb: &str) -> anyhow::Result<Command> {
+    // A rescue waits for a minute after the last leader, and without end for servers that it does not hear.
+    let mut command = shell::limited(4 * TIMEOUT, &programs::path("mdm")?.display().to_string(), &[verb]);
+    command.arg("--config").arg(config(system, node));
     Ok(command)
+}
+
+fn rescue(system: &System, node: &str) -> anyhow::Result<Command> {
+    mdm(system, node, "rescue")
 }
 
 /// Data servers are killed and started again, one after the other.
@@ -108,7 +112,17 @@ fn writes_survive_a_power_cut_with_the_loss_of_most_managers_and_then_of_all() {
         cut_power(system, &["mdm1", "mdm3"])?;
         let mut from_map = rescue(system, "mdm1")?;
         from_map.args(["--system", "dev", "--admin-password-file", &password, "--map"]).arg(directory.join("sds2/map"));
-        let mut running = from_map.stderr(Stdio::piped()).spawn()?;
+        let mut interrupted = from_map.stderr(Stdio::piped()).spawn()?;
+        let mut lines = BufReader::new(interrupted.stderr.take().context("no pipe")?).lines().map_while(Result::ok);
+        ensure!(lines.any(|line| line.starts_with("ashlar1.")), "the rescue printed no token");
+        // `timeout` passes this signal on.
+        shell::run(Command::new("kill").arg(interrupted.id().to_string()))?;
+        interrupted.wait()?;
+        let refused = shell::output(&mut mdm(system, "mdm1", "run")?)?;
+        let words = String::from_utf8_lossy(&refused.stderr).into_owned();
+        ensure!(!refused.status.success() && words.contains("has not finished"), "an empty manager started: {words}");
+
+        let mut running = from_map.spawn()?;
         let mut lines = BufReader::new(running.stderr.take().context("no pipe")?).lines().map_while(Result::ok);
         let token = lines.find(|line| line.starts_with("ashlar1.")).context("the rescue printed no token")?;
         servers.iter().try_for_each(|server| join_with(system, server, &token))?;
