@@ -270,7 +270,7 @@ impl State {
         done()
     }
 
-    /// A change that is refused is out of date. Its primary learns that from the map.
+    /// A refused change does not hold up the others. Its primary goes by the map, and asks again for what it still needs.
     pub(super) fn change_pgs(&mut self, changes: &[PgChange]) -> CommandResult {
         if changes.len() > PG_CHANGES_MAX {
             return refuse(ErrorCode::TooMany, "Too many changes in one command", "");

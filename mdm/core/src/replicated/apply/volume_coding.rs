@@ -1,13 +1,19 @@
 //! Volumes that are excluded from erasure coding. A V-Tree shares its layers, so all its volumes have the same setting.
 
 use mdm_api::command::{CommandResult, ObjectRef};
+use mdm_api::error::ErrorCode;
 
-use super::object;
+use super::{object, refuse};
 use crate::State;
 
 impl State {
     pub(super) fn set_volume_coding(&mut self, volume: &ObjectRef, stays_mirrored: bool) -> CommandResult {
-        let (id, vtree) = self.find_open_volume(volume).map(|volume| (volume.id, volume.vtree))?;
+        let volume = self.find_open_volume(volume)?;
+        if !stays_mirrored && volume.first_group.is_some() {
+            let message = format!("Volume '{}' is local, and only striped volumes can be erasure-coded", volume.name);
+            return refuse(ErrorCode::WrongState, message, "leave it mirrored");
+        }
+        let (id, vtree) = (volume.id, volume.vtree);
         // Those in the trash too, because data servers keep a tree mirrored while any of its volumes says so.
         let tree = self.volumes.values().filter(|other| other.vtree == vtree);
         let changed = tree.filter(|other| other.extra.stays_mirrored != stays_mirrored).map(|other| other.id);

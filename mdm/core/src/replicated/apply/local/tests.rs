@@ -1,5 +1,6 @@
 //! Local groups come and go with their trees, and old daemons never meet one.
 
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand, CommandAnswer, NewSnapshot};
 use mdm_api::control::PeerRole;
 use mdm_api::model::{AccessMode, Limits};
@@ -103,13 +104,15 @@ fn a_local_volume_beyond_the_budget_is_refused_and_an_old_one_still_grows() {
 }
 
 #[test]
-fn a_local_volume_cannot_become_thick() {
+fn a_local_volume_can_become_neither_thick_nor_erasure_coded() {
     let mut world = World::new(3, 1, 2, 8);
     let volume = world.add_local_volume("db", BAND, None);
     assert_eq!(
         code(world.admin(AdminCommand::SetThick { volume: id(volume.0), is_thick: true })),
         ErrorCode::WrongState
     );
+    let code_it = CodingCommand::SetVolume { volume: id(volume.0), stays_mirrored: false };
+    assert_eq!(code(world.admin(AdminCommand::Coding(code_it))), ErrorCode::WrongState);
 }
 
 #[test]
