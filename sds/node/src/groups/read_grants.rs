@@ -4,11 +4,14 @@
 //! map moves on waits until its readers have followed, or their grants have run out. Until then it confirms no fence, merges and
 //! drops no layers, and holds back requests to the volumes that changed. A reader that gets such a change asks again at once, so the
 //! wait is normally one message long.
+//!
+//! A striped volume lies in all groups of its pool, and a scan may read each of them only once. So when clients read from two of them, the
+//! server asks for the grants of all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::{Epoch, Nanos, Revision};
-use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId, VtreeId};
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId, StoragePoolId, VtreeId};
 use mdm_api::map::{MapDelta, MapKey, MapObject};
 use mdm_api::mutants::{self, Mutant};
 use sds_api::client::{ClientOperation, ClientRequest};
@@ -28,11 +31,23 @@ struct Reader {
     revision: Revision,
 }
 
+/// The recent reads from this server's secondaries in the striped groups of one pool.
+#[derive(Clone, Copy)]
+struct PoolReads {
+    first: PgId,
+    last_at: Nanos,
+    /// Another group than the first one was read too, so all are wanted.
+    is_spread: bool,
+}
+
 /// What a server knows as a holder and as a granter.
 #[derive(Default)]
 pub(crate) struct ReadGrants {
-    /// Secondaries here that clients have asked for reads.
+    /// Secondaries here that clients have asked for reads, or are likely to.
     wanted: BTreeSet<(PgId, DeviceId)>,
+    pools: BTreeMap<StoragePoolId, PoolReads>,
+    /// Many were added to `wanted` since the last round.
+    is_round_due: bool,
     /// Servers that were asked, and until when they may wait for news of this server's map.
     granters: BTreeMap<SdsId, Nanos>,
     readers: BTreeMap<(SdsId, ProcessIncarnation), Reader>,
@@ -48,6 +63,11 @@ impl ReadGrants {
     /// True while a secondary elsewhere may serve reads by a map whose volumes or mappings are out of date.
     pub(crate) fn has_reader_behind(&self, now: Nanos) -> bool {
         self.readers.values().any(|reader| now < reader.until && self.is_behind(reader.revision))
+    }
+
+    /// True if the next round of questions should not wait for its time.
+    pub(crate) fn is_round_due(&self) -> bool {
+        self.is_round_due
     }
 
     /// True if requests to that tree must wait for readers.
@@ -94,6 +114,8 @@ impl ReadGrants {
         let now = process.now();
         self.readers.retain(|_, reader| now < reader.until);
         self.granters.retain(|_, until| now < *until);
+        self.pools.retain(|_, reads| now.ms_since(reads.last_at) < READ_GRANTS_WANTED_MS);
+        self.is_round_due = false;
         if !self.has_reader_behind(now) {
             self.changed_trees.clear();
         }
@@ -101,7 +123,8 @@ impl ReadGrants {
             self.granters.keys().map(|granter| (*granter, Vec::new())).collect();
         self.wanted.retain(|(pg, device)| {
             let Some(group) = replicas.get_mut(*pg, *device) else { return false };
-            if now.ms_since(group.read_at) >= READ_GRANTS_WANTED_MS {
+            let is_likely = !pg.is_local() && self.pools.get(&pg.pool).is_some_and(|reads| reads.is_spread);
+            if !is_likely && now.ms_since(group.read_at) >= READ_GRANTS_WANTED_MS {
                 group.replica.forget_read_grants();
                 return false;
             }
@@ -197,10 +220,25 @@ impl ReadGrants {
             return None;
         }
         group.read_at = process.now();
-        if group.replica.holds_read_grants(process.now()) {
-            return Some(device);
+        let may_serve = group.replica.holds_read_grants(process.now());
+        if !may_serve {
+            self.wanted.insert((request.pg, device));
         }
-        self.wanted.insert((request.pg, device));
-        None
+        if !request.pg.is_local() {
+            self.note_striped_read(process.now(), replicas, request.pg);
+        }
+        may_serve.then_some(device)
+    }
+
+    fn note_striped_read(&mut self, now: Nanos, replicas: &Groups, pg: PgId) {
+        let reads = self.pools.entry(pg.pool).or_insert(PoolReads { first: pg, last_at: now, is_spread: false });
+        reads.last_at = now;
+        if !reads.is_spread && reads.first != pg {
+            (reads.is_spread, self.is_round_due) = (true, true);
+            let striped = PgId::striped(pg.pool);
+            let of_pool = replicas.iter_from((striped.start, DeviceId(0))).take_while(|(own, ..)| *own < striped.end);
+            let secondaries = of_pool.filter(|(.., group)| group.replica.role() == Role::Secondary);
+            self.wanted.extend(secondaries.map(|(own, device, _)| (own, device)));
+        }
     }
 }

@@ -194,6 +194,8 @@ impl Node {
         if self.state.peers.next_round() <= now {
             self.ask_leases(out);
             self.ask_read_grants(out);
+        } else if self.state.read_grants.is_round_due() {
+            self.ask_read_grants(out);
         }
         if is_tick {
             self.run_timers(out);
