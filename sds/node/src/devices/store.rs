@@ -384,6 +384,10 @@ impl OpenStore {
         self.begin_to_forget(now, pg, out);
     }
 
+    pub(crate) fn is_forgetting_group(&self, pg: PgId) -> bool {
+        self.forgetting.contains_key(&pg)
+    }
+
     /// Forgets the pending requests of the group's replica, which is gone. The next replica may reuse the same tokens.
     fn disown(&mut self, pg: PgId) {
         self.pending.extract(

@@ -203,6 +203,12 @@ impl Node {
         self.state.devices.all_open().map(|(device, open)| (device, open.store().inner()))
     }
 
+    /// For observers: true if a device is deleting its copy of a group that it has left.
+    pub fn is_deleting_former_copy(&self, pg: PgId, device: DeviceId) -> bool {
+        self.state.devices.open(device).is_some_and(|open| open.store().is_forgetting_group(pg))
+            && self.state.groups.replica(pg, device).is_none_or(|replica| replica.role() == sds_replica::Role::Idle)
+    }
+
     /// For observers: says which work has passed its limit (I45).
     pub fn excess_work(&self) -> Option<String> {
         self.state.devices.excess_work(&self.state.process)

@@ -115,7 +115,10 @@ impl World {
         let mut lost = self.lost_blocks(&config);
         // The drop of a removed layer may reach the disk of a learner before that of its primary.
         lost.retain(|(layer, ..)| !self.is_removed(*layer));
-        let spared = self.found_on(&config, &lost, &Vec::from_iter(config.holders().skip(config.isr.len())));
+        // A released copy stays on a stalled disk for some time, even if its device has become a learner again since.
+        let is_leftover = |device: &DeviceId| self.data_nodes().any(|node| node.is_deleting_former_copy(pg, *device));
+        let spares = config.holders().skip(config.isr.len()).filter(|device| !is_leftover(device));
+        let spared = self.found_on(&config, &lost, &Vec::from_iter(spares));
         lost.retain(|block| !spared.contains_key(block));
 
         let known = &self.core.watch.last_copies;
