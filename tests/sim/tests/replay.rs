@@ -123,6 +123,20 @@ fn no_write_follows_a_limit_to_reading_that_was_set_during_an_unmap() {
     assert_eq!(run(81_000_001_606, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
 }
 
+/// In this seed a stalled device is still deleting a released copy when it becomes a learner of that group again.
+#[test]
+fn a_copy_that_is_being_deleted_does_not_count_as_the_last_good_one() {
+    assert_eq!(run(91_000_000_415, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
+}
+
+/// In both seeds a device is over 90 % full. Only in the second one do local volumes have a tenth of it.
+#[test]
+fn local_volumes_are_blamed_only_for_a_device_that_they_have_helped_to_fill() {
+    for seed in [91_000_000_880, 91_000_001_043] {
+        assert_eq!(run(seed, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
+    }
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

@@ -35,6 +35,14 @@ impl LocalGroups {
 }
 
 impl World {
+    /// True if local groups take a tenth of a device, or nearly so: the managers' figures are a moment old.
+    pub(crate) fn has_device_with_much_local_data(&self) -> bool {
+        self.data_nodes().flat_map(|server| server.open_stores()).any(|(_, store)| {
+            let local = store.family_bytes(Default::default()).filter(|(pg, ..)| pg.is_local());
+            local.map(|(.., bytes)| bytes).sum::<u64>() >= self.core.plan.device_bytes / 16
+        })
+    }
+
     /// A copy of a local group that has gone.
     pub(crate) fn stray_copy(&self) -> Option<String> {
         let state = self.state()?;

@@ -246,6 +246,7 @@ impl World {
                 "shards_held" => {
                     self.core.watch.is_damaged || self.core.watch.accepts_loss || self.core.watch.has_given_up
                 }
+                "local_device_full" => self.has_device_with_much_local_data(),
                 "health_not_checked" => self.disks().any(|slot| slot.health.error.is_some()),
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),

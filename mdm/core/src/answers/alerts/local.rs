@@ -21,8 +21,10 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> impl Iterator<Ite
 }
 
 fn full_device(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Alert> {
-    let working = facts.survey.in_pool(own.pool.id).filter(|row| row.is_fit && row.local_bytes() > 0);
-    let (percent, device) = working.filter_map(|row| Some((space_percent(row.report?), row.id))).max()?;
+    // Reservations, or a full file system under the device, are not the doing of local volumes.
+    let working = facts.survey.in_pool(own.pool.id).filter(|row| row.is_fit);
+    let filled = working.filter(|row| row.local_bytes() >= row.device.size_bytes / 100 * (100 - FULL_PERCENT));
+    let (percent, device) = filled.filter_map(|row| Some((space_percent(row.report?), row.id))).max()?;
     if percent < FULL_PERCENT || own.room.used_percent() >= POOL_PERCENT {
         return None;
     }
