@@ -160,6 +160,7 @@ impl EventLoop {
                 if ticks.is_multiple_of(TICKS_PER_PROTECTION) {
                     self.metrics.set_protection(&self.node.protection(now));
                     self.metrics.volumes.set(&self.node.file_systems(now));
+                    self.metrics.volumes.set_local(&self.node.local_percents(now));
                 }
                 let newest = self.node.newest_entry();
                 self.newest.send_if_modified(|known| std::mem::replace(known, newest) != newest);

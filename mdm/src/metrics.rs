@@ -29,6 +29,7 @@ pub struct Metrics {
     pool_free: IntGaugeVec,
     pool_saved: IntGaugeVec,
     pool_thick: IntGaugeVec,
+    pool_local_groups: IntGaugeVec,
     pool_coding: Vec<(IntGaugeVec, CodingFigure)>,
     recovery_age: IntGaugeVec,
     recovery_objective: IntGaugeVec,
@@ -114,6 +115,8 @@ impl Metrics {
             of_pools("pool_thick_bytes", "Sizes of a storage pool's thick volumes, as the leader sees them")?;
         registry.register(Box::new(pool_saved.clone()))?;
         registry.register(Box::new(pool_thick.clone()))?;
+        let pool_local_groups = of_pools("pool_local_groups", "Placement groups of a storage pool's local volumes")?;
+        registry.register(Box::new(pool_local_groups.clone()))?;
         let mut pool_coding = Vec::new();
         for (name, about, figure) in CODING_GAUGES {
             let gauge = of_pools(name, about)?;
@@ -165,6 +168,7 @@ impl Metrics {
             pool_free,
             pool_saved,
             pool_thick,
+            pool_local_groups,
             pool_coding,
             recovery_age,
             recovery_objective,
@@ -216,6 +220,7 @@ impl Metrics {
         self.pool_free.reset();
         self.pool_saved.reset();
         self.pool_thick.reset();
+        self.pool_local_groups.reset();
         self.pool_coding.iter().for_each(|(gauge, _)| gauge.reset());
         for pool in pools {
             let labels = [pool.protection_domain.as_str(), pool.name.as_str()];
@@ -224,6 +229,7 @@ impl Metrics {
             self.pool_free.with_label_values(&labels).set(bytes(pool.room.free_bytes));
             self.pool_saved.with_label_values(&labels).set(bytes(pool.capacity.packed.saved_bytes()));
             self.pool_thick.with_label_values(&labels).set(bytes(pool.capacity.thick_bytes));
+            self.pool_local_groups.with_label_values(&labels).set(pool.local_groups.cast_signed());
             for (gauge, figure) in &self.pool_coding {
                 gauge.with_label_values(&labels).set(bytes(figure(&pool.coding)));
             }

@@ -1,8 +1,8 @@
-//! How full the file systems of volumes are and who uses them, for Prometheus.
+//! How full the file systems of volumes are, who uses them, and how local they are, for Prometheus.
 
 use mdm_api::file_system::{FileSystemView, Fill};
 use mdm_api::model::Volume;
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::{GaugeVec, IntGaugeVec, Opts, Registry};
 
 /// A name, what it says, and its value.
 type Figure = (&'static str, &'static str, fn(&Fill) -> u64);
@@ -15,11 +15,12 @@ const FIGURES: [Figure; 5] = [
     ("volume_filesystem_used_inodes", "Inodes that a volume's files take", |own| own.used_inodes),
 ];
 
-/// One gauge for each of the figures, and one for the users.
+/// One gauge for each of the figures, one for the users, and one for local volumes.
 #[derive(Clone)]
 pub(crate) struct VolumeMetrics {
     figures: Vec<IntGaugeVec>,
     users: IntGaugeVec,
+    local: GaugeVec,
 }
 
 impl VolumeMetrics {
@@ -29,11 +30,22 @@ impl VolumeMetrics {
             registry.register(Box::new(gauge.clone())).map(|()| gauge)
         };
         let figures = FIGURES.iter().map(|(name, about, _)| gauge(name, about, &["volume"]));
+        let about = "The part of a local volume's data that is served on the host of its user";
+        let local = GaugeVec::new(Opts::new("volume_local_ratio", about), &["volume"])?;
+        registry.register(Box::new(local.clone()))?;
         let about = "1 if a container, service or pod that uses a volume runs, and 0 if it is stopped";
         Ok(Self {
             figures: figures.collect::<Result<_, _>>()?,
             users: gauge("volume_user_running", about, &["volume", "kind", "name"])?,
+            local,
         })
+    }
+
+    pub(crate) fn set_local(&self, percents: &[(&Volume, u8)]) {
+        self.local.reset();
+        for (volume, percent) in percents {
+            self.local.with_label_values(&[&volume.name]).set(f64::from(*percent) / 100.0);
+        }
     }
 
     pub(crate) fn set(&self, volumes: &[(&Volume, FileSystemView)]) {

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef, SystemView};
 use mdm_api::error::ErrorCode;
+use mdm_api::layout::LayoutKind;
 use mdm_api::limits::VOLUME_GRANULE_BYTES;
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 use mdm_api::text::size;
@@ -78,7 +79,8 @@ pub async fn create(
         trial::check(&spec, size_bytes, directory).await.map_err(|failure| failure.text)?;
         let storage_pool = Some(ObjectRef(pool.to_string()));
         let command = AdminCommand::AddVolume { name: names::system_name(name), storage_pool, size_bytes, labels };
-        match system.change(command.thick_if(given.is_thick() == Some(true)), left(until)).await {
+        let command = command.thick_if(given.is_thick() == Some(true)).with_layout(given.layout());
+        match system.change(command, left(until)).await {
             Ok(_) => return Ok(()),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::VolumeNameInUse => {}
             Err(ClientError::Refused(error))
@@ -137,8 +139,9 @@ async fn copy(
     let is_called = |volume: &&Volume| !volume.removing && (volume.name == source || volume.id.to_string() == source);
     let found = Owner::Docker.find(view, source).or_else(|| view.volumes.iter().find(is_called));
     let source = found.ok_or_else(|| format!("there is no volume or snapshot '{source}' to clone"))?;
-    if let Some(option) =
-        ["fstype", "mkfs-opts", "encryption-key", "pool", "copies", "size"].iter().find(|o| given.get(o).is_some())
+    if let Some(option) = ["fstype", "mkfs-opts", "encryption-key", "pool", "copies", "layout", "size"]
+        .iter()
+        .find(|o| given.get(o).is_some())
     {
         return Err(format!("option '{option}' cannot be set for a clone: it is inherited from '{}'", source.name));
     }
@@ -211,6 +214,10 @@ fn compare(view: &SystemView, volume: &Volume, name: &str, given: &Given) -> Res
     }
     if let Some(asked) = given.is_thick().filter(|asked| *asked != volume.is_thick) {
         return Err(format!("volume '{name}' exists with thick={}, not thick={asked}", volume.is_thick));
+    }
+    if let Some(asked) = given.layout().filter(|asked| *asked != LayoutKind::of(volume)) {
+        let has = LayoutKind::of(volume).word();
+        return Err(format!("volume '{name}' exists with layout={has}, not layout={}", asked.word()));
     }
     if let Some(bytes) = given.size_bytes()
         && bytes.next_multiple_of(VOLUME_GRANULE_BYTES) != volume.size_bytes

@@ -34,6 +34,8 @@ use crate::invite::TokenView;
 use crate::io::{MinuteIo, RecentDeviceIo, RecentIo};
 use crate::job::{JobOrder, JobView};
 use crate::latency::{DiskTimes, Explanation};
+use crate::layout::LayoutKind;
+use crate::location::Locality;
 use crate::model::{
     AccessMode, Device, FaultSet, Limits, Mapping, Mdm, MdmRole, ProtectionDomain, RebuildSpeed, Sdc, Sds, StoragePool,
     System, Transport, User, UserRole, Volume,
@@ -546,6 +548,17 @@ impl AdminCommand {
             other => other,
         }
     }
+
+    /// With the local layout, turns `AddVolume` into `AddLocalVolume`. Other commands stay as they are.
+    #[must_use]
+    pub fn with_layout(self, layout: Option<LayoutKind>) -> Self {
+        match self {
+            Self::AddVolume { name, storage_pool, size_bytes, labels } if layout == Some(LayoutKind::Local) => {
+                Self::AddLocalVolume { name, storage_pool, size_bytes, labels, near: None, band_bytes_max: None }
+            }
+            other => other,
+        }
+    }
 }
 
 /// A snapshot to be taken.
@@ -891,9 +904,22 @@ pub struct ViewExtra {
     /// What erasure coding would make of each pool, for some minutes after an estimate.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub coding_estimates: BTreeMap<StoragePoolId, PoolEstimate>,
+    /// See [`SystemView::locality`]. In the order of the trees, without those that nobody uses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub localities: Vec<Locality>,
+    /// The number of local placement groups, in the pools that have any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub local_groups: BTreeMap<StoragePoolId, u64>,
 }
 
 impl SystemView {
+    /// How far a volume has followed its user. `None` if it is striped.
+    pub fn locality(&self, volume: &Volume) -> Option<Locality> {
+        let all = &self.extra.localities;
+        let found = all.binary_search_by_key(&volume.vtree, |own| own.vtree);
+        volume.first_group.map(|_| found.map_or(Locality::unused(volume.vtree), |at| all[at]))
+    }
+
     /// The version that a daemon runs, if it is known.
     pub fn version_of(&self, daemon: PeerRole) -> Option<&str> {
         let at = self.versions.binary_search_by_key(&daemon, |known| known.daemon).ok()?;

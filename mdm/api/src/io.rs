@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, SdcId, SdsId, VolumeId};
 use crate::latency::{ClientTimes, ReadWrite};
+use crate::location::Location;
 use crate::usage::Latency;
 
 /// Clients report this often, in milliseconds.
@@ -97,6 +98,9 @@ pub struct IoReport {
     /// Where the time of requests went.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub times: Vec<(VolumeId, ReadWrite<ClientTimes>)>,
+    /// Where the client runs, if that [is needed](Location::is_needed).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
 }
 
 /// A volume with a request that has waited for at least [`WAITING_MS`].

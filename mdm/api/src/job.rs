@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::ObjectRef;
 use crate::ids::{JobId, SdcId, VolumeId, VtreeId};
+use crate::layout::LayoutKind;
 use crate::restore::RestoreOrder;
 
 /// On the snapshot of a volume's newest backup: its store. The next backup reads only what differs from this snapshot.
@@ -33,6 +34,8 @@ pub fn is_url(store: &str) -> bool {
 pub enum JobOrder {
     /// Moves a volume with all its snapshots and clones.
     Move { volume: ObjectRef, storage_pool: ObjectRef },
+    /// As `Move`, into this layout. Without a pool, the volume stays in its own.
+    Convert { volume: ObjectRef, storage_pool: Option<ObjectRef>, layout: LayoutKind },
     /// Gives a clone and its descendants a V-Tree of their own.
     Flatten { volume: ObjectRef },
     /// `keep`: how many backups of the volume stay. `is_new_store`: the store may be empty although it was used before.

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use crate::ids::{PgId, StoragePoolId, VtreeId};
 use crate::limits::PG_COUNT_MAX;
 use crate::model::{StoragePool, Volume};
@@ -22,6 +24,35 @@ pub const TREE_GROUPS: u32 = BAND_GROUPS * BANDS as u32;
 pub const LOCAL_INDEXES: Range<u32> = PG_COUNT_MAX..u32::MAX / TREE_GROUPS * TREE_GROUPS;
 /// The smallest band is one round.
 pub const BAND_BYTES_MIN: u64 = BAND_GROUPS as u64 * CHUNK_BYTES;
+
+/// The two kinds of layout, as users choose them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LayoutKind {
+    /// Spread over all disks of the pool.
+    Striped,
+    /// Kept on the host of its user.
+    Local,
+}
+
+impl LayoutKind {
+    /// All of them, as users write them.
+    pub const WORDS: &[&str] = &["striped", "local"];
+
+    /// That of a volume.
+    pub fn of(volume: &Volume) -> Self {
+        if volume.first_group.is_some() { Self::Local } else { Self::Striped }
+    }
+
+    /// The word for it.
+    pub fn word(self) -> &'static str {
+        Self::WORDS[self as usize]
+    }
+
+    /// What a word means.
+    pub fn from_word(word: &str) -> Option<Self> {
+        [Self::Striped, Self::Local].into_iter().find(|kind| kind.word() == word)
+    }
+}
 
 impl PgId {
     /// All possible striped groups of a pool.

@@ -48,6 +48,7 @@ pub mod latency;
 pub mod launcher;
 pub mod layout;
 pub mod limits;
+pub mod location;
 pub mod map;
 pub mod map_file;
 pub mod map_parts;

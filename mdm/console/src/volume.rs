@@ -9,7 +9,7 @@ use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL};
 use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, KEY_LABEL, Limits, Mapping, Volume};
 use mdm_api::text::capitalized;
-use mdm_view::rows::{date, size};
+use mdm_view::rows::{date, locality, size};
 
 use crate::hardware::pool_state;
 use crate::object::Sheet;
@@ -53,6 +53,7 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
             }))
             (facts_of_file_system(view, volume))
             (fact("Pool", html! { (links::pool(view, volume.pool)) @if let Some(pool) = pool { ", " (size(pool.free_for_data())) " free" } }))
+            @if let Some(words) = locality(view, volume) { (fact("Layout", words)) }
             @if let Some(origin) = volume.origin {
                 (fact(if origin.is_clone { "Clone of" } else { "Snapshot of" }, html! {
                     (links::volume(view, origin.volume)) ", " (date(volume.created_s))

@@ -57,6 +57,11 @@ pub mod jobs {
     pub use crate::replicated::jobs::{JobAction, Runner, SnapshotUse};
 }
 
+/// How far local volumes have followed their users.
+pub mod local {
+    pub use crate::planning::reconcile::local::{localities, locality};
+}
+
 /// NVMe targets and hosts.
 pub mod nvme {
     pub use crate::observed::nvme::{Targets, admit};

@@ -292,12 +292,15 @@ fn of_volume(site: &Site<'_>, volume: &Volume) -> Value {
     });
     // Clients ask whether there is a list at all.
     let mapped = Some(mapped.collect::<Vec<Value>>()).filter(|mapped| !mapped.is_empty());
-    let taken = volume.snapshot_origin();
+    let (taken, locality) = (volume.snapshot_origin(), site.view.locality(volume));
     let is_policy = |id: &PolicyId| site.snapshot_policies().any(|policy| policy.id == *id);
     json!({
         "name": volume.name,
         "volumeType": if taken.is_some() { "Snapshot" } else if volume.is_thick { "ThickProvisioned" } else { "ThinProvisioned" },
-        "coding": if volume.extra.stays_mirrored { "Off" } else { "On" },
+        "coding": if volume.extra.stays_mirrored || locality.is_some() { "Off" } else { "On" },
+        "layout": if locality.is_some() { "Local" } else { "Striped" },
+        "localPercent": locality.and_then(|own| own.percent()),
+        "localState": locality.map(|own| own.state.word()),
         "ancestorVolumeId": taken.map(|origin| origin.volume.to_string()),
         "consistencyGroupId": group_of(volume).map(hex),
         "accessModeLimit": if volume.is_read_only() { "ReadOnly" } else { "ReadWrite" },

@@ -159,6 +159,17 @@ impl Node {
         all.into_iter().map(|own| (&self.state.volumes()[&own.volume], own)).collect()
     }
 
+    /// The local volumes that have a home, each with the percentage that is served there. Empty unless this member leads.
+    pub fn local_percents(&self, now: Nanos) -> Vec<(&Volume, u8)> {
+        if !self.leads_current() {
+            return Vec::new();
+        }
+        let all = mdm_core::local::localities(&self.state, &self.observed, now);
+        let percent = |volume: &Volume| all[all.binary_search_by_key(&volume.vtree, |own| own.vtree).ok()?].percent();
+        let is_shown = |own: &&Volume| !own.is_removed() && own.job.is_none() && own.snapshot_origin().is_none();
+        self.state.volumes().values().filter(is_shown).filter_map(|own| Some((own, percent(own)?))).collect()
+    }
+
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {
         let now = clock.now;
         let (mut begun, mut over) = self.state.alert_changes(current);

@@ -354,6 +354,7 @@ impl Node {
                         self.unserved.note(&self.state, sdc, unserved, clock.now);
                         self.observed.waits.note(&self.state, sdc, std::mem::take(&mut report.waiting), clock.now);
                         self.observed.latencies.note_client(&self.state, sdc, &report.times, clock.now);
+                        self.observed.homes.note(&self.state, sdc, &report, clock.now);
                         self.recent_io.note(&self.state, sdc, report, clock.now);
                     }
                     self.answer_ok(key, Response::Noted, out);

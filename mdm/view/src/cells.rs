@@ -16,6 +16,8 @@ pub fn heading(key: &str) -> String {
         "chunk_table_percent" => "chunk_table",
         "erased_percent" => "erased",
         "full_percent" => "full",
+        "local_percent" => "local",
+        "copied_bytes" => "part_of_size",
         "estimated_saving_bytes" => "compression_would_save",
         other => other,
     };
@@ -39,7 +41,10 @@ pub fn cell(key: &str, value: &Value) -> String {
         }
         Value::Number(number) if key == "peer_clock_ahead_s" => format!("{number} s"),
         Value::Number(number)
-            if matches!(key, "done_percent" | "chunk_table_percent" | "erased_percent" | "full_percent") =>
+            if matches!(
+                key,
+                "done_percent" | "chunk_table_percent" | "erased_percent" | "full_percent" | "local_percent"
+            ) =>
         {
             format!("{number} %")
         }
@@ -135,6 +140,7 @@ fn is_occasional(key: &str) -> bool {
         || key.starts_with("coding_")
         || ["code_after", "saved_by_coding_bytes", "full_first"].contains(&key)
         || key.starts_with("filesystem_")
+        || key.starts_with("local_")
         || ["full_percent", "containers", "other_containers", "inodes", "used_inodes", "grows_to_bytes"].contains(&key)
 }
 

@@ -10,10 +10,11 @@ use mdm_api::control::PeerRole;
 use mdm_api::disk::DiskLabel;
 use mdm_api::event::Event;
 use mdm_api::health::Media;
-use mdm_api::ids::SdsId;
+use mdm_api::ids::{SdcId, SdsId};
 use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
 use mdm_api::labels::GUEST_LABEL;
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{
     AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, SdcKind, Sds, StoragePool, User, Volume,
 };
@@ -257,6 +258,7 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("data_capacity_bytes", json!(p.data_room().capacity_bytes)),
             ("data_free_bytes", json!(p.data_room().free_bytes)),
             ("placement_groups", json!(p.pool.pg_count)),
+            ("local_groups", json!(view.extra.local_groups.get(&p.pool.id))),
             ("healthy", json!(p.healthy_pgs)),
             ("degraded", json!(p.degraded_pgs)),
             ("dark", json!(p.unavailable_pgs)),
@@ -424,6 +426,15 @@ pub fn places(view: &SystemView, places: &[Place]) -> Vec<Row> {
     rows.collect()
 }
 
+/// How far a volume has followed its user, in sentences. `None` if it is striped.
+pub fn locality(view: &SystemView, volume: &Volume) -> Option<String> {
+    let name_of = |id: SdcId| {
+        let client = view.sdcs.iter().find(|client| client.sdc.id == id);
+        client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| id.to_string())
+    };
+    Some(view.locality(volume)?.in_words(name_of))
+}
+
 /// What disks read and write at present.
 pub(crate) fn disk_rates(view: &SystemView, is_meant: impl Fn(&Device) -> bool) -> [(&'static str, Value); 4] {
     let is_meant = |id| view.devices.iter().any(|view| view.device.id == id && is_meant(&view.device));
@@ -540,7 +551,11 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("grows_to_bytes", json!(volume.max_size_bytes())));
         let coding =
             if volume.extra.stays_mirrored { Some("off") } else { coded.contains(&volume.pool).then_some("on") };
-        row.0.push(("coding", json!(coding)));
+        let locality = view.locality(volume);
+        row.0.push(("coding", json!(coding.filter(|_| locality.is_none()))));
+        row.0.push(("layout", json!(LayoutKind::of(volume).word())));
+        row.0.push(("local_percent", json!(locality.and_then(|own| own.percent()))));
+        row.0.push(("local_state", json!(locality.map(|own| own.state.word()))));
         row
     });
     rows.collect()

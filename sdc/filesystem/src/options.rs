@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::layout::LayoutKind;
 use mdm_api::verbs::{parse_rate, parse_size};
 
 /// An option.
@@ -39,10 +40,11 @@ enum Kind {
     Policies,
     /// A flag that the system records itself.
     Provisioning,
+    Layout,
 }
 
 const fn known(name: &'static str, kind: Kind, default: Option<&'static str>, help: &'static str) -> Known {
-    let is_kept = !matches!(kind, Kind::Size | Kind::Name | Kind::Copies | Kind::Provisioning);
+    let is_kept = !matches!(kind, Kind::Size | Kind::Name | Kind::Copies | Kind::Provisioning | Kind::Layout);
     Known { name, kind, default, is_kept, help }
 }
 
@@ -55,6 +57,7 @@ const KNOWN: &[Known] = &[
     known("from-snapshot", Kind::Name, None, "snapshot to clone"),
     known("copies", Kind::Copies, None, "2 or 3: selects a pool with this many copies"),
     known("thick", Kind::Provisioning, None, "true: reserve the whole size, so that writes never wait for space"),
+    known("layout", Kind::Layout, None, "striped, or local: its data is kept on the host that uses it"),
     known("fstype", Kind::FileSystem, None, "ext4 or xfs"),
     known("mkfs-opts", Kind::MakeArguments, Some(""), "extra arguments for mkfs, such as '-m 0'"),
     known("mount-opts", Kind::MountOptions, Some(""), "mount options such as noatime,nodiratime"),
@@ -116,6 +119,9 @@ pub fn parse_except(options: &BTreeMap<String, String>, except: &[(&str, &str)])
     {
         return Err(BadOption(format!("a volume with {name}=true cannot grow by itself: omit max-size")));
     }
+    if given.is_thick() == Some(true) && given.layout() == Some(LayoutKind::Local) {
+        return Err(BadOption("only striped volumes can be thick: omit thick=true or layout=local".to_owned()));
+    }
     let conflict = [("fstype", "xfs"), ("shared", "true")].into_iter().find(|(name, own)| given.get(name) == Some(own));
     match conflict.filter(|_| given.is_share()) {
         Some((name, value)) => Err(BadOption(format!("access=many serves ext4 over NFS: omit {name}={value}"))),
@@ -169,6 +175,7 @@ impl Kind {
                 Some(Vec::from_iter(names).join(",")).filter(|names| is_valid && names.len() <= 200)
             }
             Self::Access => Some(value.to_ascii_lowercase()).filter(|word| word == "one" || word == "many"),
+            Self::Layout => Some(value.to_ascii_lowercase()).filter(|word| LayoutKind::from_word(word).is_some()),
             Self::Copies => matches!(value, "2" | "3").then(|| value.to_owned()),
             Self::FileSystem => matches!(value, "ext4" | "xfs").then(|| value.to_owned()),
             Self::MakeArguments => make_arguments(value),
@@ -311,6 +318,11 @@ impl Given {
     /// Whether the volume is to be thick, if that is said.
     pub fn is_thick(&self) -> Option<bool> {
         self.get("thick").map(|flag| flag == "true")
+    }
+
+    /// The layout, if that is said.
+    pub fn layout(&self) -> Option<LayoutKind> {
+        self.get("layout").and_then(LayoutKind::from_word)
     }
 
     pub fn is_share(&self) -> bool {

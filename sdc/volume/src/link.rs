@@ -14,6 +14,7 @@ use mdm_api::io::{
     VolumeIo,
 };
 use mdm_api::latency::{ClientTimes, ReadWrite};
+use mdm_api::location::Location;
 use mdm_api::map::{ClusterMap, MapDelta, MapView};
 use mdm_api::task::{Assignments, RunnerReport, TaskEvent, TaskId, TaskProgress};
 use mdm_api::ticket::Credential;
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::identity::Membership;
+use crate::locator::Locator;
 use crate::metrics::Metrics;
 
 /// Timeout of one attempt at a request; then it is retried.
@@ -196,6 +198,22 @@ impl SystemLink {
                 let report = IoReport { span_ms: REPORT_MS, times: times.to_vec(), ..IoReport::default() };
                 if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send latencies to the leading metadata manager");
+                }
+            }
+        }
+    }
+
+    /// Tells the leader on which host this client runs, whenever it has a local volume; for ever.
+    pub(crate) async fn report_location(&self) {
+        let mut locator = Locator::default();
+        loop {
+            tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+            let map = self.map.borrow().clone();
+            if Location::is_needed(&map) {
+                let location = Some(locator.locate(&map).await);
+                let report = IoReport { span_ms: REPORT_MS, location, ..IoReport::default() };
+                if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
+                    tracing::debug!(%error, "cannot send this client's location to the leading metadata manager");
                 }
             }
         }

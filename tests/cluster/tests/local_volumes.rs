@@ -1,5 +1,6 @@
 //! Volumes with placement groups of their own, on real daemons.
 
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use cluster::system::{Options, System, with_system};
 use cluster::{commands, gaps, programs, shell};
 use mdm_api::command::AdminCommand;
 use mdm_api::layout::BAND_BYTES_MIN;
+use mdm_net::same_host;
 use random::Random;
 use serde_json::Value;
 
@@ -88,6 +90,58 @@ fn export_without_managers(devices: &[PathBuf], content: &[u8]) -> anyhow::Resul
     let answer: Value = serde_json::from_slice(&output.stdout)?;
     ensure!(!output.status.success() && answer["missing_bytes"] == 4 * MIB, "{answer}");
     Ok(())
+}
+
+fn json(system: &System, words: &[&str]) -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(&system.scli(&[&["-o", "json"], words].concat())?)?)
+}
+
+/// Restarts the other servers without their unix sockets, so that the client finds only this one on its host.
+fn share_host_with(system: &System, server: &str) -> anyhow::Result<Vec<OwnedFd>> {
+    let id = |words: &[&str]| anyhow::Ok(json(system, words)?["id"].as_str().context("there is no id")?.to_owned());
+    let system_id = id(&["system", "show"])?.parse()?;
+    let mut withheld = Vec::new();
+    for other in system.nodes("sds")?.iter().filter(|other| *other != server) {
+        let sds = id(&["sds", "show", other])?.parse()?;
+        system.kill(other)?;
+        withheld.push(same_host::withhold(system_id, sds)?);
+        system.start(other)?;
+    }
+    system.wait_healthy(TIMEOUT)?;
+    Ok(withheld)
+}
+
+#[test]
+fn a_volume_that_is_made_local_in_use_is_served_by_the_host_of_its_client_and_can_be_striped_again() {
+    let options = Options { mdm: 1, devices: 1, device_size: "512MiB", volumes: vec!["db:8MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let _withheld = share_host_with(system, "sds2")?;
+        let mut client = Client::connect(&system.nbd("db")?)?;
+        (0..8).try_for_each(|index| client.write(index * MIB, &chunk(index)))?;
+        let content = Vec::from_iter((0..8).flat_map(chunk));
+        system.scli(&["volume", "move", "db", "--layout", "local"])?;
+        system.scli(&["volume", "add", "--name", "new", "--size", "8MiB", "--layout", "local"])?;
+        system.scli(&["volume", "map", "new", "--sdc", "sdc1"])?;
+        for volume in ["db", "new"] {
+            shell::wait_until("the volume is local", TIMEOUT, || {
+                Ok(json(system, &["volume", "show", volume])?["local_state"] == "local")
+            })?;
+            let said = system.scli(&["volume", "where", volume])?;
+            ensure!(said.starts_with("Local to sdc1: 100 % is served there.\n"), "{said}");
+            let places = json(system, &["volume", "where", volume])?;
+            let is_whole_copy = |place: &Value| place["sds"] == "sds2" && place["copied_bytes"] == 8 * MIB;
+            ensure!(places.as_array().is_some_and(|places| places.iter().any(is_whole_copy)), "{places}");
+        }
+        ensure!(client.read_all()? == content, "the local volume has another content");
+        shell::wait_until("the metrics say so", TIMEOUT, || {
+            Ok(system.metrics("mdm1")?.contains("ashlar_mdm_volume_local_ratio{volume=\"db\"} 1\n"))
+        })?;
+        system.scli(&["volume", "move", "db", "--layout", "striped"])?;
+        ensure!(json(system, &["volume", "show", "db"])?["layout"] == "striped");
+        ensure!(client.read_all()? == content, "the striped volume has another content");
+        client.close()
+    })
+    .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]

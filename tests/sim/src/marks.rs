@@ -59,7 +59,7 @@ pub const ROWS: [(&str, &str); 52] = [
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 46] = [
+pub const INVARIANTS: [(&str, &str); 47] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -97,6 +97,7 @@ pub const INVARIANTS: [(&str, &str); 46] = [
     ("I62", "a disk that was rolled back is distrusted"),
     ("I63", "everything restarts while bad blocks are known"),
     ("I66", "the groups of a local volume are looked at"),
+    ("I67", "a local volume is said to be on the host of its user"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host or a fault set is stopped after a yes"),

@@ -194,6 +194,7 @@ impl World {
         self.check_recorded_positions()?;
         self.check_returned_copies()?;
         if !is_excused {
+            self.await_homes()?;
             self.wait(REDUNDANT_WITHIN, "kept copies are not released", World::are_kept_copies_gone)?;
         }
         self.check_data(outcome, is_excused)

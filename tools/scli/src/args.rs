@@ -133,6 +133,13 @@ async fn show(session: &Session, command: &str, outcome: Outcome, format: Format
     let shown = match outcome {
         Outcome::Rows { rows, single: true } => rows.into_iter().try_for_each(|row| output::print_object(row, format)),
         Outcome::Rows { rows, single: false } => output::print_list(command, &rows, format),
+        Outcome::HeadedRows { heading, rows } => {
+            if format != Format::Json {
+                output::print_line(&report::wrapped_at("", &report::printed(&heading), report::columns()))?;
+                output::print_line("")?;
+            }
+            output::print_list(command, &rows, format)
+        }
         Outcome::Report { rows, text } => output::print_report(&rows, text, format),
         Outcome::System { row, alerts } => output::print_system(row, &alerts, format),
         Outcome::Done { text, fields } => output::print_done(&text, &fields, format),

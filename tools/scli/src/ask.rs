@@ -14,6 +14,7 @@ use mdm_api::job::JobOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL, Limits};
 use mdm_api::nvme::NvmeCommand;
+use mdm_api::places::PlacesOf;
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::outside_project;
 use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
@@ -34,6 +35,13 @@ pub enum Outcome {
         rows: Vec<Row>,
         /// Show one object, not a list.
         single: bool,
+    },
+    /// A list, and sentences that people get above it.
+    HeadedRows {
+        /// The sentences.
+        heading: String,
+        /// The objects.
+        rows: Vec<Row>,
     },
     /// Alerts or events.
     Report {
@@ -142,10 +150,17 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
         },
         Call::May(question) => Ok(answer::advice(advice(session, question).await?)),
         Call::Places(of) => {
+            let is_of_volume = matches!(of, PlacesOf::Volume(_));
             let QueryAnswer::Places(places) = query(session, Query::Places(of)).await? else {
                 bail!("unexpected answer")
             };
-            Ok(Outcome::Rows { rows: rows::places(&system_view(session).await?, &places), single: false })
+            let view = system_view(session).await?;
+            let (rows, asked) = (rows::places(&view, &places), places.first().filter(|_| is_of_volume));
+            let volume = asked.and_then(|place| view.volumes.iter().find(|volume| volume.id == place.volume));
+            Ok(match volume.and_then(|volume| rows::locality(&view, volume)) {
+                Some(heading) => Outcome::HeadedRows { heading, rows },
+                None => Outcome::Rows { rows, single: false },
+            })
         }
         Call::WhySlow(volume) => match query(session, Query::WhySlow(volume)).await? {
             QueryAnswer::WhySlow(found) => Ok(answer::why_slow(found)),

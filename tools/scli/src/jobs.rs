@@ -46,7 +46,7 @@ pub fn with_options(verb: &Verb, command: Command) -> Command {
     let cancel = cancel.help(format!("Cancel the {}, and remove what it has created", verb.verb));
     match verb.verb {
         "move" => {
-            command.arg(cancel).mut_arg("storage-pool", |pool| pool.required(false).required_unless_present(CANCEL))
+            command.arg(cancel).mut_arg("storage-pool", |pool| pool.required_unless_present_any([CANCEL, "layout"]))
         }
         "flatten" => command.arg(cancel),
         _ => command,

@@ -68,6 +68,7 @@ fn layout(command: &str) -> Option<Layout> {
                 "storage_pool",
                 "own_bytes",
                 "shared_bytes",
+                "local_percent",
                 "provisioning",
             ],
         ),

@@ -12,6 +12,7 @@ use crate::copies::DECIDE_LATER;
 use crate::feature::Feature;
 use crate::job::JobOrder;
 use crate::labels::Label;
+use crate::layout::LayoutKind;
 use crate::model::AccessMode;
 use crate::nvme::{NvmeCommand, TargetChange};
 use crate::policy::PolicyChange;
@@ -202,6 +203,12 @@ fn of_job(order: &JobOrder) -> Footprint<'_> {
         JobOrder::Move { volume, storage_pool } => {
             job.uses(Use::Move, [volume]).new_volume(Some(storage_pool), 0).adds_metadata()
         }
+        JobOrder::Convert { volume, storage_pool, layout } => Footprint {
+            feature: Feature::LocalVolumes,
+            server_feature: (*layout == LayoutKind::Local).then_some((Feature::LocalVolumes, "local volumes")),
+            new_volume: storage_pool.as_ref().map(Some),
+            ..job.uses(Use::Move, [volume]).adds_metadata()
+        },
         JobOrder::Flatten { volume } => job.uses(Use::Flatten, [volume]).adds_metadata(),
         // A backup must stay possible when the metadata is full. Its snapshot replaces that of the last one.
         JobOrder::Backup { volume, store, .. } => job.uses(Use::Backup, [volume]).texts("store", [store]),

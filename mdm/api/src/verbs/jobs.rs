@@ -10,6 +10,7 @@ use crate::calendar::{Weekdays, Zone};
 use crate::command::{AdminCommand as Admin, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::job::JobOrder;
+use crate::layout::LayoutKind;
 use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, OBJECT_BYTES_MAX};
 use crate::policy::{KEEP_MAX, PolicyChange, PolicySettings, PolicyUpdate};
 use crate::restore::RestoreOrder;
@@ -107,18 +108,30 @@ fn restore(v: &Values) -> Made {
     start(JobOrder::RestoreSet(Box::new(order)))
 }
 
+fn move_volume(v: &Values) -> Made {
+    let volume = v.object("volume");
+    match (v.object_opt("storage-pool"), LayoutKind::from_word(&v.text("layout"))) {
+        (storage_pool, Some(layout)) => start(JobOrder::Convert { volume, storage_pool, layout }),
+        (Some(storage_pool), None) => start(JobOrder::Move { volume, storage_pool }),
+        (None, None) => {
+            Err(CommandError::new(E::InvalidArgument, "The move has no target", "give --storage-pool or --layout"))
+        }
+    }
+}
+
 pub(super) const VERBS: &[Verb] = &[
     verb(
         "volume",
         "move",
-        "Move a volume with its snapshots and clones to another storage pool; it stays in use",
+        "Move a volume with its snapshots and clones to another storage pool or layout; it stays in use",
         &[
             target("volume", "The volume"),
-            required("storage-pool", Kind::Object, "Target storage pool, in the same protection domain"),
+            optional("storage-pool", Kind::Object, "Target storage pool, in the same protection domain"),
+            optional("layout", Kind::Choice(LayoutKind::WORDS), "The new layout; default: the present one"),
         ],
         CONFIGURE,
         &[E::VolumeNotFound, E::StoragePoolNotFound, E::Busy, E::VolumeMapped, E::VolumeTooLarge, E::WrongState],
-        |v| start(JobOrder::Move { volume: v.object("volume"), storage_pool: v.object("storage-pool") }),
+        move_volume,
     ),
     verb(
         "volume",

@@ -16,6 +16,7 @@ use crate::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::event::EventFilter;
 use crate::health::Media;
+use crate::layout::LayoutKind;
 use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, MAINTENANCE_S, PG_COUNT_MAX};
 use crate::model::{
     AccessMode, LIMIT_AS_IT_IS, LOCK_LABEL, Limits, RebuildSpeed, SERIES_KEEP_LABEL, SERIES_LABEL, Transport,
@@ -783,11 +784,20 @@ pub(super) const VERBS: &[Verb] = &[
                 required("size", Kind::Size, "Size, such as 100GiB; rounded up to a multiple of 1 MiB"),
                 POOL,
                 optional("thick", Kind::Flag, "Reserve its whole size now, so that its writes never wait for space"),
+                optional(
+                    "layout",
+                    Kind::Choice(LayoutKind::WORDS),
+                    "striped, the default: spread over all disks; local: kept on the host that uses it",
+                ),
             ],
             CONFIGURE,
             &[E::VolumeNameInUse, E::StoragePoolNotFound, E::SizeIllegal, E::VolumeTooLarge, E::TooFewFaultUnits],
             |v| {
-                let size_bytes = v.size("size")?;
+                let (size_bytes, layout) = (v.size("size")?, LayoutKind::from_word(&v.text("layout")));
+                if v.flag("thick") && layout == Some(LayoutKind::Local) {
+                    let message = "Only striped volumes can be thick";
+                    return Err(CommandError::new(E::InvalidArgument, message, "leave out --thick or --layout"));
+                }
                 change(
                     Admin::AddVolume {
                         name: v.text("name"),
@@ -795,7 +805,8 @@ pub(super) const VERBS: &[Verb] = &[
                         size_bytes,
                         labels: BTreeMap::new(),
                     }
-                    .thick_if(v.flag("thick")),
+                    .thick_if(v.flag("thick"))
+                    .with_layout(layout),
                 )
             },
         )
@@ -803,7 +814,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "volume",
         "where",
-        "List the devices that have copies of a volume",
+        "List the devices that have copies of a volume, and say how much of a local one is on its user's host",
         &[target("volume", "The volume")],
         MONITOR,
         &[E::VolumeNotFound],

@@ -28,6 +28,7 @@ use crate::observed::nvme::Paths;
 use crate::observed::room::{CopySpace, needs_target, position_bytes, room, striped_bytes};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::volume_use::volume_use;
+use crate::planning::reconcile::local::localities;
 use crate::replicated::placement::{ONE, PoolTable};
 use crate::replicated::state::{PgRecord, State, of_pool};
 
@@ -189,6 +190,7 @@ pub fn assessed_view(
         pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), &assessment, pool, &prospects)
     };
     let mut volume_use = volume_use(state, observed);
+    let local_groups = state.storage_pools().keys().map(|pool| (*pool, state.pgs.local_count(*pool) as u64));
     let extra = ViewExtra {
         trash: Some(super::trash::views(state, &volume_use)),
         shares: super::shares::views(state, view.observed, view.now),
@@ -196,6 +198,8 @@ pub fn assessed_view(
         backup_stores: super::backup_stores::views(state, view.observed, view.now),
         snapshot_gains: super::forecast::snapshot_gains(state, observed, &survey),
         file_systems: Some(crate::observed::file_systems::views(state, observed, view.now)),
+        localities: localities(state, observed, view.now),
+        local_groups: local_groups.filter(|(_, count)| *count > 0).collect(),
     };
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
@@ -272,6 +276,7 @@ pub struct PoolCount {
     pub capacity: PoolCapacity,
     /// Only its figures are set.
     pub coding: PoolCoding,
+    pub local_groups: u64,
 }
 
 /// The room of all storage pools.
@@ -282,7 +287,8 @@ pub fn pool_counts(state: &State, observed: &Observed) -> Vec<PoolCount> {
         let protection_domain = domain.map_or_else(String::new, |domain| domain.name.clone());
         let capacity = crate::observed::capacity::of_pool(state, &survey, pool);
         let coding = crate::observed::room::coding_figures(&survey, pool).unwrap_or_default();
-        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool), capacity, coding }
+        let (name, local_groups) = (pool.name.clone(), state.pgs.local_count(pool.id) as u64);
+        PoolCount { protection_domain, name, room: room(&survey, pool), capacity, coding, local_groups }
     };
     state.storage_pools().values().map(one).collect()
 }

@@ -5,12 +5,15 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
 use mdm_api::ids::DeviceId;
 use mdm_api::latency::{Breakdown, ClientTimes, Explanation, Part, ReadWrite, ServerTimes};
+use mdm_api::location::LocalState;
 use mdm_api::model::Volume;
 use mdm_api::text::{milliseconds, size};
 
 use crate::answers::alerts::remedies::device_title;
 use crate::answers::places;
 use crate::observed::latencies::KEPT_MS;
+use crate::planning::reconcile::local::locality;
+use crate::replicated::names::client_name;
 use crate::{Observed, State};
 
 /// A disk is named if its operations take this many times as long as those of the volume's other disks.
@@ -29,6 +32,10 @@ pub fn explain(
     let mut found = explain_finished(state, observed, volume, now);
     if found.slowest.is_some() && observed.waits.is_hanging(volume.id, now) {
         found.message.insert_str(0, "Some requests hang: see `scli status`. Only the finished ones are measured. ");
+    }
+    if let Some(locality) = locality(state, observed, volume, now).filter(|own| own.state != LocalState::Local) {
+        let name_of = |sdc| state.sdcs().get(&sdc).map(client_name).unwrap_or_default();
+        found.message = format!("{} {}", found.message, locality.in_words(name_of));
     }
     Ok(found)
 }

@@ -51,7 +51,11 @@ impl LocalBytes {
 
     /// What one copy takes. 0 until its primary has reported it.
     pub(crate) fn of_group(&self, pg: PgId) -> u64 {
-        self.groups.get(&pg).copied().unwrap_or(0)
+        self.reported(pg).unwrap_or(0)
+    }
+
+    pub(crate) fn reported(&self, pg: PgId) -> Option<u64> {
+        self.groups.get(&pg).copied()
     }
 
     pub(crate) fn of_pool(&self, pool: StoragePoolId) -> LocalSum {

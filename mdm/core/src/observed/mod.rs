@@ -18,6 +18,7 @@ pub(crate) mod gains;
 pub(crate) mod groups;
 pub(crate) mod growth;
 pub(crate) mod healing;
+pub mod homes;
 pub mod hosts;
 mod journals;
 pub(crate) mod kept;
@@ -60,6 +61,7 @@ use crate::observed::catalogues::Catalogues;
 use crate::observed::file_systems::FileSystemReports;
 use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
+use crate::observed::homes::Homes;
 use crate::observed::hosts::Hosts;
 use crate::observed::latencies::Latencies;
 use crate::observed::local::LocalBytes;
@@ -184,6 +186,8 @@ pub struct Observed {
     layers: Layers,
     /// What local groups take.
     pub(crate) local: LocalBytes,
+    /// Where their users are.
+    pub homes: Homes,
     /// What dropping and merging them would free.
     pub(crate) gains: Gains,
     /// The registered processes, and since when they are known here as such.
@@ -221,6 +225,7 @@ impl Observed {
         self.shares = ShareReports::default();
         self.file_systems = FileSystemReports::default();
         self.replicators = Replicators::new(now);
+        self.homes = Homes::default();
     }
 
     /// This member was stopped for a while and goes on: silence counts from now on.
@@ -357,6 +362,7 @@ impl Observed {
     /// The part that heartbeats change too: servers and devices.
     pub(crate) fn observe_servers(&mut self, state: &State, now: Nanos) {
         self.note_registered(state, now);
+        self.homes.observe(state, &self.local, now);
         self.looked_before = std::mem::replace(&mut self.looked_at, now);
         if !self.heartbeats.keys().eq(state.sds().keys()) {
             self.heartbeats.retain(|sds, _| state.sds().contains_key(sds));

@@ -1,11 +1,15 @@
 //! Samples of local volumes, and of changes of many groups in one command.
 
-use mdm_api::command::{AdminCommand, DaemonCommand};
+use mdm_api::command::{AdminCommand, DaemonCommand, ViewExtra};
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::control::{DeviceReport, HeartbeatExtra};
 use mdm_api::epoch::Epoch;
 use mdm_api::feature::Feature;
-use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, StoragePoolId, VtreeId};
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VtreeId};
+use mdm_api::io::IoReport;
+use mdm_api::job::JobOrder;
+use mdm_api::layout::LayoutKind;
+use mdm_api::location::{LocalState, Locality, Location};
 use mdm_api::model::{LocalTrees, StoragePool, System, Volume};
 use mdm_api::recollection::RecollectionExtra;
 
@@ -32,6 +36,14 @@ fn local_volumes_are_read_and_written_as_they_were_released() {
         assert_eq!(command.since(), Feature::LocalVolumes.log_rules());
         golden.check(&name_of(&command), &command);
     }
+    let order = JobOrder::Convert { volume: "db".into(), storage_pool: Some("pool".into()), layout: LayoutKind::Local };
+    let convert = Command::Admin(AdminCommand::StartJob { order, sdc: None });
+    assert_eq!(convert.since(), Feature::LocalVolumes.log_rules());
+    golden.check("Convert", &convert);
+    golden.check("IoReport", &IoReport { location: Some(Location { servers: vec![SdsId(6)] }), ..Default::default() });
+    let localities =
+        vec![Locality { vtree: VtreeId(11), home: Some((SdcId(9), 75)), state: LocalState::Waiting { left_s: 60 } }];
+    golden.check("ViewExtra", &ViewExtra { localities, local_groups: [(FIRST.pool, 4)].into(), ..Default::default() });
     let local = Some(LocalTrees { band_bytes: 64 << 30, next_first: 65_792 });
     golden.check("StoragePool", &StoragePool { local, ..records::pool() });
     golden.check("Volume", &Volume { first_group: Some(FIRST.index), ..records::volume() });

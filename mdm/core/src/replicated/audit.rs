@@ -476,6 +476,10 @@ impl Subject<'_> {
             JobOrder::Move { volume, storage_pool } => {
                 (self.volume(volume), format!("move to {}", self.pool(storage_pool).name))
             }
+            JobOrder::Convert { volume, storage_pool, layout } => {
+                let pool = storage_pool.as_ref().map(|pool| format!(" in {}", self.pool(pool).name));
+                (self.volume(volume), format!("move to the {} layout{}", layout.word(), pool.unwrap_or_default()))
+            }
             JobOrder::Flatten { volume } => (self.volume(volume), "flatten".to_owned()),
             JobOrder::Backup { volume, store, .. } => (self.volume(volume), format!("backup to {store}")),
             JobOrder::Restore { name, backup, .. } => (object("volume", 0, name), format!("restore of {backup}")),

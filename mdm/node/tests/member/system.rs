@@ -565,14 +565,8 @@ fn rates_are_those_of_mapped_volumes_and_end_when_a_client_says_no_more() {
     let (sdc, connection) = system.sdc;
     let reads = IoCount { requests: 500, bytes: 500 * 4096, time_us: 50_000 };
     let io = |volume| VolumeIo { volume, reads, writes: IoCount::default() };
-    let report = Request::Io(IoReport {
-        span_ms: 5000,
-        latencies: Vec::new(),
-        volumes: vec![io(volume), io(VolumeId(4711))],
-        unserved: Vec::new(),
-        waiting: Vec::new(),
-        times: Vec::new(),
-    });
+    let report =
+        Request::Io(IoReport { span_ms: 5000, volumes: vec![io(volume), io(VolumeId(4711))], ..IoReport::default() });
     assert!(matches!(system.world.call(system.leader, connection, report, 100), Some(Ok(_))));
     let recent = system.recent_io();
     assert_eq!(recent.iter().map(|recent| (recent.sdc, recent.io.volume)).collect::<Vec<_>>(), [(sdc, volume)]);
@@ -587,14 +581,7 @@ fn a_volume_that_cannot_be_used_is_an_alert_for_as_long_as_its_client_says_so() 
     let volume = system.mapped_volume();
     let connection = system.sdc.1;
     let told = |volume| Unserved { volume, reason: "no nbd".to_owned() };
-    let report = IoReport {
-        span_ms: 5000,
-        latencies: Vec::new(),
-        volumes: Vec::new(),
-        unserved: vec![told(volume), told(VolumeId(4711))],
-        waiting: Vec::new(),
-        times: Vec::new(),
-    };
+    let report = IoReport { span_ms: 5000, unserved: vec![told(volume), told(VolumeId(4711))], ..IoReport::default() };
     assert!(matches!(system.world.call(system.leader, connection, Request::Io(report), 100), Some(Ok(_))));
     let reasons = |system: &mut System| {
         let alerts = system.view().alerts.into_iter().filter(|alert| alert.code == "volume_not_served");

@@ -67,7 +67,8 @@ impl Controller {
     async fn try_options(&self, plan: &Plan, view: &SystemView) -> Result<(), Status> {
         if let Ok(
             AdminCommand::AddVolume { size_bytes, labels, .. }
-            | AdminCommand::AddThickVolume { size_bytes, labels, .. },
+            | AdminCommand::AddThickVolume { size_bytes, labels, .. }
+            | AdminCommand::AddLocalVolume { size_bytes, labels, .. },
         ) = plan.command(view, self.defaults)
             && let Some(spec) = plan.spec(&labels)
         {

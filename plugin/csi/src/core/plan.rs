@@ -1,6 +1,7 @@
 //! What a request to create a volume asks for, and whether a volume matches it.
 
 use mdm_api::command::{AdminCommand, NewSnapshot, SystemView};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{CSI_NAME_LABEL, KEY_LABEL, Volume};
 use plugin_volumes::core::labels::{CSI_STATE, FileSystem, MakeState, Owner, Spec};
 use plugin_volumes::core::options::{Given, XFS_BYTES_MIN, default_of};
@@ -129,7 +130,8 @@ impl Plan {
         labels.extend(self.claim.clone());
         labels.extend(place_of(&self.given).map(|place| (PLACE_LABEL.to_owned(), place)));
         Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool)), size_bytes, labels }
-            .thick_if(self.is_thick()))
+            .thick_if(self.is_thick())
+            .with_layout(self.given.layout()))
     }
 
     /// True if the volume must be thick. A clone becomes so after it was created.
@@ -165,6 +167,8 @@ impl Plan {
             Some("has another content source".to_owned())
         } else if source.is_none() && volume.is_thick != self.is_thick() {
             Some(format!("has thick={}", volume.is_thick))
+        } else if source.is_none() && self.given.layout().is_some_and(|asked| asked != LayoutKind::of(volume)) {
+            Some(format!("has layout={}", LayoutKind::of(volume).word()))
         } else {
             difference(view, volume, &self.given).or_else(|| self.inherited_difference(view, volume))
         };

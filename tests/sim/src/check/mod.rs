@@ -2,6 +2,7 @@
 
 pub mod blocks;
 pub mod copies;
+mod homes;
 pub mod known_damage;
 mod last_copies;
 pub mod linear;

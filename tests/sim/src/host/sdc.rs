@@ -16,6 +16,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{Guid, SdcId, SdsId, SdtId, SystemId, VolumeId};
 use mdm_api::io::{IoReport, REPORT_MS};
+use mdm_api::location::Location;
 use mdm_api::map::{ClusterMap, MapView};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
@@ -231,8 +232,16 @@ impl SdcHost {
                 control.ask(core, KEY_REPORT, Request::Io(report), REPORT_TIMEOUT_MS);
             }
             let times: Vec<_> = self.volumes.iter_mut().filter_map(|volume| volume.session()?.take_times()).collect();
-            if !times.is_empty() {
-                let report = IoReport { span_ms: REPORT_MS, times, ..IoReport::default() };
+            let location = Location::is_needed(&self.map).then(|| {
+                let machine = self.local_server.map(|node| core.plan.machine_of(node));
+                let is_here = |node: &NodeId| Some(core.plan.machine_of(*node)) == machine;
+                let running = self.map.all_sds().filter(|sds| sds.connected).map(|sds| sds.id);
+                Location {
+                    servers: running.filter(|sds| core.directory.sds_ids.get(sds).is_some_and(is_here)).collect(),
+                }
+            });
+            if !times.is_empty() || location.is_some() {
+                let report = IoReport { span_ms: REPORT_MS, times, location, ..IoReport::default() };
                 control.ask(core, KEY_TIMES, Request::Io(report), REPORT_TIMEOUT_MS);
             }
         }

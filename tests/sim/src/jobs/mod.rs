@@ -11,6 +11,7 @@ use mdm_api::command::{AdminCommand as Admin, CommandAnswer, NewSnapshot, Object
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{JobId, VolumeId, VtreeId};
 use mdm_api::job::{JobKind, JobOrder, JobState, JobView};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::Volume;
 use mdm_api::policy::{PolicyChange, PolicySettings, policy_of_snapshot};
 use mdm_core::jobs::{Runners, find_view};
@@ -22,6 +23,7 @@ use crate::clock::{MS, SECOND, Time};
 use crate::cluster;
 use crate::host::Host;
 use crate::host::sdc::task::STORE;
+use crate::layouts::Layouts;
 use crate::net::NodeId;
 use crate::plan::Plan;
 use crate::rng::Rng;
@@ -153,7 +155,16 @@ impl Scenario<'_> {
                 }
                 self.pass(SECOND / 2)?;
                 let other = if self.pool_of(volume)? == POOLS[0] { POOLS[1] } else { POOLS[0] };
-                JobOrder::Move { volume: id_ref(&volume), storage_pool: other.into() }
+                if self.world.core.plan.layouts == Layouts::Striped || self.rng.one_in(2) {
+                    return Ok(JobOrder::Move { volume: id_ref(&volume), storage_pool: other.into() });
+                }
+                let present = LayoutKind::of(&self.world.state().ok_or("nobody has the state")?.volumes()[&volume]);
+                let layout = if present == LayoutKind::Local { LayoutKind::Striped } else { LayoutKind::Local };
+                JobOrder::Convert {
+                    volume: id_ref(&volume),
+                    storage_pool: self.rng.one_in(3).then(|| other.into()),
+                    layout,
+                }
             }
             3 => {
                 let clone = self.snapshot(volume, true)?;
@@ -209,14 +220,19 @@ impl Scenario<'_> {
         let state = self.world.state().ok_or("nobody has the state")?;
         let is_done = job.state == JobState::Done;
         let is_right = match order {
-            JobOrder::Move { .. } | JobOrder::Flatten { .. } => {
+            JobOrder::Move { .. } | JobOrder::Convert { .. } | JobOrder::Flatten { .. } => {
                 let volume = &state.volumes()[&job.volume];
                 let mut copies = state.volumes().values().filter(|own| {
                     !own.removing && own.origin.is_some_and(|origin| origin.volume == volume.id && !origin.is_clone)
                 });
                 (Some(volume.vtree) != job.vtree) == is_done
                     && copies.all(|copy| (copy.vtree, copy.pool) == (volume.vtree, volume.pool))
-                    && (job.kind == JobKind::Flatten || (self.pool_of(volume.id)? == job.target) == is_done)
+                    && match order {
+                        JobOrder::Convert { layout, .. } => {
+                            (LayoutKind::of(volume) == *layout && self.pool_of(volume.id)? == job.target) == is_done
+                        }
+                        _ => job.kind == JobKind::Flatten || (self.pool_of(volume.id)? == job.target) == is_done,
+                    }
             }
             JobOrder::RestoreSet(order) => return self.check_replacement(order, is_done),
             JobOrder::Backup { .. } | JobOrder::BackupSet { .. } => {

@@ -4,6 +4,8 @@
 //! resize 6                   the volume gets so many chunks
 //! add-local late             a local volume of so many chunks as the others; from now on it is the one that the story uses
 //! use rescued                the story goes on with the volume whose name begins like this
+//! where                      what the leader says of the volume's home
+//! settle                     waits until the groups have followed their users, and checks what the leader then says
 //! ```
 
 use mdm_api::command::{AdminCommand, ObjectRef};
@@ -27,6 +29,14 @@ impl Story {
                 let size_bytes = self.world.core.plan.chunks * CHUNK;
                 command(&mut self.world, local_volume(name, None, size_bytes, Some(0)))?;
                 self.use_volume(name)
+            }
+            ["settle"] => self.world.await_homes().map(|()| Vec::new()),
+            ["where"] => {
+                let directory = &self.world.core.directory;
+                let found = self.world.localities().into_iter().find(|(volume, _)| volume.id == directory.volumes[0]);
+                let place = |sdc| directory.sdc_nodes.iter().position(|node| *node == directory.sdc_ids[&sdc]);
+                let name_of = |sdc| place(sdc).map_or_else(String::new, |place| format!("sdc{place}"));
+                Ok(vec![found.ok_or("the leader knows no such local volume")?.1.in_words(name_of)])
             }
             ["use", name] => self.use_volume(name),
             _ => Err("no such command".to_owned()),

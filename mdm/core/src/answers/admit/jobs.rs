@@ -1,8 +1,12 @@
 //! The leader's checks of new jobs, and of commands that meet a policy's snapshot.
 
-use mdm_api::command::AdminCommand as Admin;
+use mdm_api::command::{AdminCommand as Admin, ObjectRef};
+use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::{Footprint, Use};
+use mdm_api::job::JobOrder;
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{KEY_LABEL, Volume};
 use mdm_api::text::size;
 
@@ -15,14 +19,24 @@ use crate::replicated::names::client_name;
 use crate::{Observed, State};
 
 /// Refuses a move that the volume's client cannot complete, or for which the pool has no space.
-pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+pub(super) fn check_move(
+    state: &State,
+    observed: &Observed,
+    command: &Admin,
+    footprint: &Footprint<'_>,
+) -> Result<(), CommandError> {
     let moved = footprint.volumes.iter().find(|subject| matches!(subject.usage, Use::Move | Use::Flatten));
     let moved = moved.and_then(|subject| state.find_subject(subject));
     let Some(volume) = moved.filter(|own| state.move_of(own.id).is_none()) else { return Ok(()) };
-    let pool = footprint.new_volume.flatten();
-    let Some(pool) = pool.and_then(|pool| state.find_pool(pool).ok()).filter(|pool| pool.id != volume.pool) else {
-        return Ok(());
-    };
+    let mut is_conversion = false;
+    if let Admin::StartJob { order: JobOrder::Convert { layout, .. }, sdc } = command {
+        is_conversion = *layout != LayoutKind::of(volume);
+        if *layout == LayoutKind::Local {
+            check_clients_know_local(state, observed, volume, sdc.as_ref())?;
+        }
+    }
+    let pool = footprint.new_volume.flatten().map_or(state.pools.get(&volume.pool), |pool| state.find_pool(pool).ok());
+    let Some(pool) = pool.filter(|pool| pool.id != volume.pool || is_conversion) else { return Ok(()) };
     let survey = Survey::of(state, observed);
     let mut room = room(&survey, pool);
     room.free_bytes += trash_bytes(state, observed, &survey, pool);
@@ -43,6 +57,24 @@ pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footpri
         return refuse(ErrorCode::VolumeTooLarge, message, remedy);
     }
     Ok(())
+}
+
+/// Refuses to make a tree local while one of its users, or a client that may run the job, could not open it afterwards.
+fn check_clients_know_local(
+    state: &State,
+    observed: &Observed,
+    volume: &Volume,
+    runner: Option<&ObjectRef>,
+) -> Result<(), CommandError> {
+    let tree = state.volumes().values().filter(|own| own.vtree == volume.vtree);
+    let runners = runner.and_then(|sdc| state.find_sdc(sdc).ok()).map(|sdc| sdc.id).into_iter();
+    let mut clients =
+        tree.flat_map(|own| state.users_of(own.id)).chain(runners).chain(state.job_runners.iter().copied());
+    let old = clients.find(|sdc| observed.versions.lacks(PeerRole::Sdc(*sdc), Feature::LocalVolumes));
+    old.and_then(|sdc| state.sdcs.get(&sdc)).map_or(Ok(()), |sdc| {
+        let message = format!("SDC '{}' runs a release without local volumes", client_name(sdc));
+        refuse(ErrorCode::WrongState, message, "upgrade it to 0.6.0 or later")
+    })
 }
 
 /// Refuses a key that a data client of the volume does not have. It could not open the volume again.

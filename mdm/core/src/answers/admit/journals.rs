@@ -9,6 +9,8 @@ use mdm_api::command::{AdminCommand as Admin, DaemonCommand as Daemon};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::footprint::Footprint;
 use mdm_api::ids::DeviceId;
+use mdm_api::job::JobOrder;
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{DeviceState, StoragePool};
 
 use super::refuse;
@@ -94,6 +96,13 @@ pub(super) fn check_command(
         && let Ok(pool) = state.find_pool_or_only(storage_pool.as_ref(), |_| true)
     {
         own(pool).check_added(state.new_tree_groups(pool, *band_bytes_max, *size_bytes).unwrap_or(0))?;
+    }
+    if let Admin::StartJob { order: JobOrder::Convert { volume, storage_pool, layout: LayoutKind::Local }, .. } =
+        command
+        && let Ok(pool) = state.target_pool(volume, storage_pool.as_ref()).map(|pool| &state.pools[&pool])
+        && let Some(volume) = state.find_volume(volume).ok().filter(|volume| state.move_of(volume.id).is_none())
+    {
+        own(pool).check_added(state.new_tree_groups(pool, None, volume.size_bytes).unwrap_or(0))?;
     }
     if let Admin::ResizeVolume { volume, size_bytes } = command
         && let Ok(volume) = state.find_volume(volume)

@@ -194,7 +194,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
             state.used_volumes(&footprint).into_iter().filter(|(_, usage)| matches!(usage, Use::Map(_) | Use::Share));
         mapped.try_for_each(|(volume, _)| observed.versions.admit_user(state, PeerRole::Sdc(sdc.id), volume.id))?;
     }
-    jobs::check_move(state, observed, &footprint)?;
+    jobs::check_move(state, observed, &command, &footprint)?;
     jobs::check_key(state, observed, &footprint)?;
     removal::check_room(state, observed, &command)?;
     removal::check_leftovers(state, observed, &command)?;

@@ -10,6 +10,7 @@ use mdm_api::space::{UNIT_BYTES, Use};
 use super::{scaled, usable_bytes, used_bytes};
 use crate::observed::Observed;
 use crate::observed::survey::Survey;
+use crate::replicated::limits::LOCAL_COPIES_MAX;
 use crate::replicated::placement::{Slot, greatest};
 use crate::replicated::state::FaultUnit;
 
@@ -17,6 +18,8 @@ use crate::replicated::state::FaultUnit;
 pub(crate) const POINT: u64 = 1 << 24;
 /// In a pool that is fuller than the limit for local copies, they may stay this far above its mean.
 const ABOVE_MEAN: u64 = 2 * POINT;
+/// A copy that follows its user must leave its device this far below that limit. The gap keeps it from going back and forth.
+const FOLLOWING_GAP: u64 = 5 * POINT;
 
 struct Level {
     unit: FaultUnit,
@@ -35,6 +38,10 @@ struct Level {
 }
 
 impl Level {
+    fn limit(&self) -> u64 {
+        scaled(self.limit_bytes, 100 * POINT, self.size_bytes)
+    }
+
     fn fill_with(&self, added: u64) -> u64 {
         // A copy that leaves frees records in proportion to its bytes.
         let left = self.taken_bytes - scaled(self.taken_bytes, self.outgoing.min(self.used_bytes), self.used_bytes);
@@ -47,6 +54,8 @@ pub(crate) struct Levels {
     all: BTreeMap<DeviceId, Level>,
     /// Of those that work and are not being evacuated.
     mean: u64,
+    /// The copies of local groups in each fault unit.
+    local_copies: BTreeMap<FaultUnit, u64>,
 }
 
 impl Levels {
@@ -55,6 +64,7 @@ impl Levels {
         let (rows, slots): (Vec<_>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
         let (mut all, mut taken, mut size) = (BTreeMap::new(), 0_u64, 0_u64);
+        let mut local_copies = BTreeMap::new();
         for ((row, slot), limit_bytes) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Use::LocalCopy)) {
             let used_bytes = used_bytes(row).unwrap_or_default();
             let of_table = row.report.map_or(0, |report| slot.weight / 100 * report.places_percent.min(100));
@@ -76,6 +86,7 @@ impl Levels {
                 (taken, size) = (taken.saturating_add(level.taken_bytes), size.saturating_add(slot.weight));
             }
             all.insert(row.id, level);
+            *local_copies.entry(slot.unit).or_default() += row.copies - row.striped.all;
         }
         for record in state.pgs.busy_within(PgId::local(pool.id)) {
             let bytes = local.of_group(record.config.pg);
@@ -86,7 +97,7 @@ impl Levels {
                 all.entry(plan.from).and_modify(|level| level.outgoing += bytes);
             }
         }
-        Self { all, mean: scaled(taken, 100 * POINT, size) }
+        Self { all, mean: scaled(taken, 100 * POINT, size), local_copies }
     }
 
     pub(crate) fn mean(&self) -> u64 {
@@ -104,8 +115,22 @@ impl Levels {
 
     /// The fill above which a device gives local copies away.
     pub(crate) fn ceiling(&self, device: DeviceId) -> u64 {
-        let limit = self.all.get(&device).map_or(0, |level| scaled(level.limit_bytes, 100 * POINT, level.size_bytes));
-        limit.max(self.mean + ABOVE_MEAN)
+        self.all.get(&device).map_or(0, Level::limit).max(self.mean + ABOVE_MEAN)
+    }
+
+    /// True if a copy of so many bytes may follow its user to a device. That needs space to spare, and a place in the budget.
+    pub(crate) fn is_spacious(&self, device: DeviceId, bytes: u64) -> bool {
+        self.all.get(&device).is_some_and(|level| {
+            level.fill_with(bytes).saturating_add(FOLLOWING_GAP) <= level.limit()
+                && level.groups < level.groups_max
+                && self.local_copies[&level.unit] < LOCAL_COPIES_MAX as u64
+        })
+    }
+
+    /// What so many of a device's bytes add to its fill. That is more than the bytes where the chunk table is fuller than the space.
+    pub(crate) fn weight_on(&self, device: DeviceId, bytes: u64) -> u64 {
+        let weigh = |level: &Level| scaled(level.taken_bytes, bytes.min(level.used_bytes), level.used_bytes);
+        self.all.get(&device).map_or(0, weigh).max(bytes)
     }
 
     /// The bytes of local copies that are on their way to a device.

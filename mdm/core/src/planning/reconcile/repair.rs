@@ -147,14 +147,17 @@ impl<'a> View<'a> {
     }
 
     /// Of one copy too many without a plan the one that goes, never the primary: one that shares its fault unit, or else the one on the
-    /// device that has the most too many, or for a local group on the fullest.
+    /// device that has the most too many, or for a local group on the fullest that is not at home.
     fn surplus(&mut self, record: &PgRecord) -> Option<DeviceId> {
         let (state, pg) = (self.state, record.config.pg);
         let others = state.counted_isr(record).filter(|device| Some(*device) != record.config.primary);
         let is_alone = |device: DeviceId| state.is_separate(record, device);
         if pg.is_local() {
+            let homes = &self.observed.homes;
             let levels = self.space(pg.pool)?.levels()?;
-            return others.min_by_key(|device| (is_alone(*device), Reverse(levels.fill_with(*device, 0)), *device));
+            let is_at_home = |device| homes.is_at_home(state, pg, device);
+            return others
+                .min_by_key(|own| (is_alone(*own), is_at_home(*own), Reverse(levels.fill_with(*own, 0)), *own));
         }
         let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
         let device = others.min_by_key(|device| (is_alone(*device), table.deficit(*device), *device))?;
@@ -253,7 +256,13 @@ impl<'a> View<'a> {
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.heard_within_ms();
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| {
             if pg.is_local() {
-                return space.levels()?.emptiest(&taken, may);
+                let levels = space.levels()?;
+                let is_home = |device| {
+                    observed.homes.is_at_home(state, pg, device) && levels.is_spacious(device, space.bytes_of(pg))
+                };
+                return levels
+                    .emptiest(&taken, |device| is_home(device) && may(device))
+                    .or_else(|| levels.emptiest(&taken, may));
             }
             let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
             table.choose(&taken, mix(u64::from(pg.index)), may)

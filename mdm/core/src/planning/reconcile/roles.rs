@@ -12,18 +12,23 @@ use super::{batch, is_whole};
 use crate::observed::Observed;
 use crate::replicated::command::{Command, PgUpdate, PgUpdateKind};
 use crate::replicated::limits::{ROLE_MOVES_MAX, ROLE_STEADY_MS};
-use crate::replicated::state::{ROLE, State};
+use crate::replicated::state::{PgRecord, ROLE, State};
 
 /// Roles to move.
 pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
-    let steady = |device: DeviceId| {
-        if observed.stalled().contains_key(&device) {
-            return false;
-        }
-        let last = state.sds_of(device).and_then(|sds| observed.heartbeat_record(sds.id));
-        last.is_some_and(|last| now.ms_since(last.steady_since) >= ROLE_STEADY_MS)
-    };
-    moves(state, steady)
+    moves(state, |device| is_steady(state, observed, device, now))
+}
+
+/// True if the device answers, and its server has been heard without a gap for some time.
+pub(super) fn is_steady(state: &State, observed: &Observed, device: DeviceId, now: Nanos) -> bool {
+    let last = state.sds_of(device).and_then(|sds| observed.heartbeat_record(sds.id));
+    !observed.stalled().contains_key(&device)
+        && last.is_some_and(|last| now.ms_since(last.steady_since) >= ROLE_STEADY_MS)
+}
+
+/// True if nothing in the state speaks against moving the group's role to the device.
+pub(super) fn may_take(state: &State, record: &PgRecord, device: DeviceId) -> bool {
+    state.can_lead(record, device) && !state.is_in_maintenance(device) && !state.is_slow(device)
 }
 
 /// True if no role is to move, however steady the servers are.
@@ -80,10 +85,7 @@ fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
             continue;
         }
         let targets = record.config.isr.iter().copied().filter(|d| *d != primary && steady(*d));
-        let Some(target) = targets
-            .filter(|d| state.can_lead(record, *d) && !state.is_in_maintenance(*d) && !state.is_slow(*d))
-            .min_by_key(|d| (excess[d], *d))
-        else {
+        let Some(target) = targets.filter(|d| may_take(state, record, *d)).min_by_key(|d| (excess[d], *d)) else {
             continue;
         };
         if !is_worth_a_move(excess[&primary], excess[&target]) {

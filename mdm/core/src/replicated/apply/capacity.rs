@@ -59,7 +59,7 @@ impl State {
         }
         if is_thick && volume.first_group.is_some() {
             let message = format!("Volume '{}' is local, and only striped volumes can be thick", volume.name);
-            return refuse(ErrorCode::WrongState, message, "leave it thin");
+            return refuse(ErrorCode::WrongState, message, "convert it first with `scli volume move --layout striped`");
         }
         if is_thick {
             // Servers count the space of volumes with a delay.

@@ -11,7 +11,7 @@ impl State {
         let volume = self.find_open_volume(volume)?;
         if !stays_mirrored && volume.first_group.is_some() {
             let message = format!("Volume '{}' is local, and only striped volumes can be erasure-coded", volume.name);
-            return refuse(ErrorCode::WrongState, message, "leave it mirrored");
+            return refuse(ErrorCode::WrongState, message, "convert it first with `scli volume move --layout striped`");
         }
         let (id, vtree) = (volume.id, volume.vtree);
         // Those in the trash too, because data servers keep a tree mirrored while any of its volumes says so.

@@ -1,14 +1,17 @@
 //! The rules of jobs. The simulator checks their data, under faults.
 
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer};
+use mdm_api::control::PeerRole;
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL, JobOrder, JobState, OLD_MOVE_LABEL, RESTORING_LABEL};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{AccessMode, KEY_LABEL, Limits, MOVE_LABEL};
 use mdm_api::task::{TaskEvent, Work};
 
 use super::FAILED_KEPT_S;
 use super::site::{Site, succeed};
+use crate::answers::admit::by_servers;
 use crate::testing::{GIB, code, id};
 
 fn backup() -> JobOrder {
@@ -42,6 +45,32 @@ fn add_old_volume(site: &mut Site, name: &str, labels: &[(&str, &str)]) -> Volum
     let Ok(CommandAnswer::Volume { id, .. }) = site.admin(add) else { panic!("refused") };
     site.live.world.map(id, site.clients[0]).unwrap();
     id
+}
+
+#[test]
+fn a_conversion_is_refused_if_it_changes_nothing_or_would_make_a_thick_volume_local() {
+    let mut site = Site::new();
+    let convert = |layout| JobOrder::Convert { volume: "db".into(), storage_pool: None, layout };
+    let start = |layout| Admin::StartJob { order: convert(layout), sdc: None };
+    assert_eq!(code(site.admin(start(LayoutKind::Striped))), ErrorCode::WrongState);
+    site.admin(Admin::SetThick { volume: "db".into(), is_thick: true }).unwrap();
+    assert!(site.admin(start(LayoutKind::Local)).unwrap_err().message.contains("thick"));
+    site.admin(Admin::SetThick { volume: "db".into(), is_thick: false }).unwrap();
+    let job = site.start(convert(LayoutKind::Local));
+    assert_eq!(site.start(convert(LayoutKind::Local)), job, "a repeated order gets the running job");
+    assert!(site.admin(Admin::SetThick { volume: "db".into(), is_thick: true }).is_err());
+}
+
+#[test]
+fn a_volume_does_not_become_local_under_a_client_of_0_5_0() {
+    let mut site = Site::new();
+    let order = JobOrder::Convert { volume: "db".into(), storage_pool: None, layout: LayoutKind::Local };
+    for (version, is_allowed) in [("0.5.0", false), ("0.6.0", true)] {
+        let live = &mut site.live;
+        live.observed.versions.note(&live.world.state, live.now, PeerRole::Sdc(site.clients[0]), version.to_owned());
+        let start = Admin::StartJob { order: order.clone(), sdc: None };
+        assert_eq!(by_servers(&live.world.state, &live.observed, start).is_ok(), is_allowed);
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::footprint::Use;
 use mdm_api::ids::{JobId, PolicyId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL, JobOrder, RESTORING_LABEL, is_url};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, Volume, source_label};
 use mdm_api::policy::Policy;
 use mdm_api::project::BACKUP_PROJECT_LABEL;
@@ -102,6 +103,12 @@ impl State {
                     && is_for(job, volume)
                     && self.find_pool(storage_pool).ok().map(|pool| pool.id) == pool
             }
+            (JobOrder::Convert { volume, storage_pool, layout }, Details::Move(moving)) => {
+                let is_ordered = |work: &Volume| {
+                    LayoutKind::of(work) == *layout && self.target_pool(volume, storage_pool.as_ref()) == Ok(work.pool)
+                };
+                !moving.is_flatten && is_for(job, volume) && self.volumes.get(&moving.work).is_some_and(is_ordered)
+            }
             (JobOrder::Flatten { volume }, Details::Move(moving)) => moving.is_flatten && is_for(job, volume),
             (JobOrder::Backup { volume, store, keep, .. }, Details::Backup(own)) => {
                 (store, keep) == (&own.store, &own.keep) && job.policy.is_none() && is_for(job, volume)
@@ -144,9 +151,12 @@ impl State {
         self.check_job_count(1)?;
         match order {
             JobOrder::Move { volume, storage_pool } => {
-                self.start_move(volume, Some(self.find_pool(storage_pool)?.id), start)
+                self.start_move(volume, Some(self.find_pool(storage_pool)?.id), None, start)
             }
-            JobOrder::Flatten { volume } => self.start_move(volume, None, start),
+            JobOrder::Convert { volume, storage_pool, layout } => {
+                self.start_move(volume, Some(self.target_pool(volume, storage_pool.as_ref())?), Some(*layout), start)
+            }
+            JobOrder::Flatten { volume } => self.start_move(volume, None, None, start),
             JobOrder::Backup { volume, store, keep, is_new_store } => {
                 let to = Destination { store, keep: *keep, is_new: *is_new_store };
                 self.start_backup(volume, to, start).inspect(|_| self.forget_backups(to))
@@ -226,16 +236,33 @@ impl State {
         }
     }
 
-    /// Without a pool it is a flatten.
+    /// The pool that a conversion names, or else that of its volume.
+    pub(crate) fn target_pool(
+        &self,
+        volume: &ObjectRef,
+        pool: Option<&ObjectRef>,
+    ) -> Result<StoragePoolId, CommandError> {
+        Ok(match pool {
+            Some(pool) => self.find_pool(pool)?.id,
+            None => self.find_volume(volume)?.pool,
+        })
+    }
+
+    /// Without a pool it is a flatten. Without a layout, the volume keeps its own.
     fn start_move(
         &mut self,
         volume: &ObjectRef,
         to: Option<StoragePoolId>,
+        layout: Option<LayoutKind>,
         start: Start,
     ) -> Result<JobId, CommandError> {
         let volume = self.find_calm_volume(volume)?.clone();
         let pool = self.find_pool(&id_ref(to.unwrap_or(volume.pool)))?.clone();
-        if to == Some(volume.pool) {
+        if to == Some(volume.pool) && layout == Some(LayoutKind::of(&volume)) {
+            let message = format!("Volume '{}' is {} already", volume.name, LayoutKind::of(&volume).word());
+            return refuse(ErrorCode::WrongState, message, "");
+        }
+        if to == Some(volume.pool) && layout.is_none() {
             return refuse(
                 ErrorCode::WrongState,
                 format!("Cannot move '{}' to that storage pool: it is there already", volume.name),
@@ -251,7 +278,15 @@ impl State {
         let parts: Vec<Part> = moved.iter().map(|own| self.new_part(own.id, volume.id)).collect();
         self.check_parts(&volume, &parts, &start)?;
         let size_bytes = moved.iter().map(|own| own.size_bytes).max().unwrap_or(volume.size_bytes);
-        let kind = self.kind_of_successor(&volume, pool.id, size_bytes);
+        let kind = match (layout, moved.iter().find(|own| own.is_thick)) {
+            (None, _) => self.kind_of_successor(&volume, pool.id, size_bytes),
+            (Some(LayoutKind::Striped), _) => NewVolume::Thin,
+            (Some(LayoutKind::Local), None) => NewVolume::Local(LocalOrder::default()),
+            (Some(LayoutKind::Local), Some(thick)) => {
+                let message = format!("Volume '{}' is thick, and only striped volumes can be thick", thick.name);
+                return refuse(ErrorCode::WrongState, message, "make it thin with `scli volume set-provisioning`");
+            }
+        };
         let work = self.add_temporary_volume(
             "moving",
             Some(&id_ref(pool.id)),
