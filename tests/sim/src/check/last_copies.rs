@@ -181,10 +181,12 @@ impl World {
     pub(crate) fn check_returned_copies(&mut self) -> Result<(), String> {
         let end = self.core.now + REPAIRED_WITHIN;
         while self.core.watch.failure.is_none()
-            && let Some((block, device)) = self.unused_good_copy()
+            && let Some((pg, (block, device))) = self.unused_good_copy()
         {
             if self.core.now >= end {
-                return Err(self.wrong(&format!("I46: {block:?} stays lost, although {device} has it")));
+                let copies = self.data_nodes().flat_map(|server| server.replicas()).filter(|(own, ..)| *own == pg);
+                let copies = Vec::from_iter(copies.map(|(_, device, status)| (device, status)));
+                return Err(self.wrong(&format!("I46: {block:?} stays lost, although {device} has it: {copies:?}")));
             }
             self.resume_rebuilds()?;
             self.run_for(REPAIRED_WITHIN / 8);
@@ -192,7 +194,7 @@ impl World {
         Ok(())
     }
 
-    fn unused_good_copy(&self) -> Option<(Block, DeviceId)> {
+    fn unused_good_copy(&self) -> Option<(PgId, (Block, DeviceId))> {
         let state = self.state()?;
         let works = |device: &DeviceId| {
             let answers = self.slot_of(*device).is_some_and(|slot| !slot.is_sick() && !self.is_dead(slot));
@@ -206,7 +208,7 @@ impl World {
             |config| {
                 let spares = Vec::from_iter(config.holders().skip(config.isr.len()).filter(works));
                 spares.first()?;
-                self.found_on(config, &self.lost_blocks(config), &spares).pop_first()
+                Some((config.pg, self.found_on(config, &self.lost_blocks(config), &spares).pop_first()?))
             },
         )
     }

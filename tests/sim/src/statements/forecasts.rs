@@ -192,6 +192,7 @@ impl World {
     /// S4 and S8: asks whether a server or its fault set can be lost, and turns their data servers off after a yes.
     pub(crate) fn try_loss(&mut self, place: usize, extent: Extent) -> Result<(), String> {
         self.probe();
+        let members = self.members_of_local_groups();
         self.watch_until(COUNTED_WITHIN, |_| false)?;
         let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
         let (sds, pool) = (server_at(&view, place)?, &view.storage_pools[0]);
@@ -208,6 +209,8 @@ impl World {
             return Ok(());
         }
         let (before, merges) = (self.volume_figures(), self.core.marks.count("merged"));
+        // Servers count at different times, so the figures are not exact just after copies have moved.
+        let has_moved = members != self.members_of_local_groups();
         lost.iter().for_each(|sds| self.crash(self.core.directory.sds_ids[sds], true));
         self.await_copies(|world| {
             world.state().is_some_and(|state| lost.iter().all(|sds| !state.sds()[sds].connected))
@@ -219,7 +222,8 @@ impl World {
             let has_merged = world.core.marks.count("merged") > merges || world.core.plan.retained_bytes == 0;
             // An encoding and its end change how many units a sparse layer counts as.
             let is_coded = world.core.marks.count("I57") > 0;
-            after == before || (has_merged || is_coded) && after.len() == before.len() && world.are_stored(&after)
+            after == before
+                || (has_merged || is_coded || has_moved) && after.len() == before.len() && world.are_stored(&after)
         };
         if !self.watch_until(LAG, is_right)? {
             return Err(self.wrong(&format!("S8: the volumes had {before:?}, and have {:?}", self.volume_figures())));
@@ -227,6 +231,11 @@ impl World {
         self.core.marks.hit("S8");
         // The system must not count on the lost server any more.
         self.check_statements().map(drop)
+    }
+
+    fn members_of_local_groups(&self) -> Vec<Vec<DeviceId>> {
+        let groups = self.state().into_iter().flat_map(|state| state.pgs().values()).map(|record| &record.config);
+        groups.filter(|config| config.pg.is_local()).map(|config| config.isr.clone()).collect()
     }
 
     pub(crate) fn volume_figures(&self) -> Vec<(VolumeId, u64)> {
