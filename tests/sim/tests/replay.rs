@@ -137,6 +137,12 @@ fn local_volumes_are_blamed_only_for_a_device_that_they_have_helped_to_fill() {
     }
 }
 
+/// In this seed the last good copy of a chunk is the newest entry in a damaged journal.
+#[test]
+fn a_suspect_copy_is_kept_for_a_write_that_it_cannot_supply() {
+    assert_eq!(run(92_000_002_318, &Options { is_mixed: Some(true), ..Options::default() }).failure, None);
+}
+
 fn failure_with_capacity(seed: u64) -> Option<String> {
     run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
 }

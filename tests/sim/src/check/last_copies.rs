@@ -194,6 +194,17 @@ impl World {
         Ok(())
     }
 
+    /// True if a suspect copy has the block only in an entry that it does not know to be committed. It applies no such entry.
+    fn is_in_doubtful_entry(&self, pg: PgId, device: DeviceId, block: &Block) -> bool {
+        let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
+        let suspect = replicas.find(|(own, at, status)| (*own, *at) == (pg, device) && status.suspect);
+        let Some(((.., status), slot)) = suspect.zip(self.slot_of(device)) else { return false };
+        let mut disk = slot.disk.duplicate();
+        let copy = Copy::open_without(&mut disk, |entry| entry.version.seq > status.committed);
+        self.plain_blocks_on(pg, device).is_some_and(|all| all.good.contains(block))
+            && copy.and_then(|mut copy| copy.blocks(pg)).is_ok_and(|committed| !committed.good.contains(block))
+    }
+
     fn unused_good_copy(&self) -> Option<(PgId, (Block, DeviceId))> {
         let state = self.state()?;
         let works = |device: &DeviceId| {
@@ -208,7 +219,8 @@ impl World {
             |config| {
                 let spares = Vec::from_iter(config.holders().skip(config.isr.len()).filter(works));
                 spares.first()?;
-                Some((config.pg, self.found_on(config, &self.lost_blocks(config), &spares).pop_first()?))
+                let mut found = self.found_on(config, &self.lost_blocks(config), &spares).into_iter();
+                Some((config.pg, found.find(|(block, device)| !self.is_in_doubtful_entry(config.pg, *device, block))?))
             },
         )
     }
