@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 use indicatif::ProgressBar;
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer};
 use mdm_api::ids::{JobId, SdcId};
@@ -46,7 +46,8 @@ pub fn with_options(verb: &Verb, command: Command) -> Command {
     let cancel = cancel.help(format!("Cancel the {}, and remove what it has created", verb.verb));
     match verb.verb {
         "move" => {
-            command.arg(cancel).mut_arg("storage-pool", |pool| pool.required_unless_present_any([CANCEL, "layout"]))
+            let target = ArgGroup::new("move").args(["storage-pool", "layout", CANCEL]).multiple(true);
+            command.arg(cancel).group(target.required(true))
         }
         "flatten" => command.arg(cancel),
         _ => command,
@@ -193,6 +194,11 @@ pub async fn cancel_move(session: &Session, verb: &Verb, values: &Values) -> any
     for named in [job.map(|job| job.to_string()), old.map(|old| old.to_string())].into_iter().flatten() {
         ask::command(session, AdminCommand::CancelJob { job: ObjectRef(named) }).await?;
     }
+    let fields = vec![("id", volume.to_string())];
+    if job.is_none() && old.is_none() {
+        let text = format!("No {} of this volume is in progress, so nothing was cancelled.", verb.verb);
+        return Ok(Outcome::Done { text, fields });
+    }
     let is_left =
         |other: &Volume| is_old(&other) && old.is_some() || !other.removing && job.is_some() && other.job == job;
     let cleaned = async {
@@ -204,5 +210,5 @@ pub async fn cancel_move(session: &Session, verb: &Verb, values: &Values) -> any
     let slow = "it is cancelled, but its volumes are removed only when all data servers respond: see `scli status`";
     tokio::time::timeout(CLEANED_WITHIN, cleaned).await.ok().context(slow)??;
     let text = format!("volume {}: cancelled and cleaned up.", verb.verb);
-    Ok(Outcome::Done { text, fields: vec![("id", volume.to_string())] })
+    Ok(Outcome::Done { text, fields })
 }
