@@ -121,24 +121,25 @@ impl Locality {
     pub fn in_words(&self, name_of: impl FnOnce(SdcId) -> String) -> String {
         let why = match self.state {
             LocalState::Local => String::new(),
-            LocalState::Unused => "No data client has it mapped for writing, so its data stays where it is.".to_owned(),
+            LocalState::Unused => "No data client uses it for writing, so its data stays where it is.".to_owned(),
             LocalState::Locating => "A data client that uses it has not reported where it runs.".to_owned(),
-            LocalState::SeveralUsers => "Several hosts use it or its clones, so its data follows none of them. \
+            LocalState::SeveralUsers => "Several hosts use it or its clones. \
                                          `scli volume flatten` gives a clone data of its own."
                 .to_owned(),
             LocalState::NoServer => "Its user's host has no working data server in this storage pool.".to_owned(),
             LocalState::Postponed => {
-                "The rest waits for a rebuild, for maintenance, or for a disk that does not work well.".to_owned()
+                "The rest waits for a rebuild, for maintenance, or for a server or disk that does not work well."
+                    .to_owned()
             }
             LocalState::NoSpace => "That host has no space for the rest.".to_owned(),
-            LocalState::Waiting { left_s } => format!("The rest begins to move in {}.", span(rounded_up(left_s))),
+            LocalState::Waiting { left_s } => format!("The rest begins to follow in {}.", span(rounded_up(left_s))),
             LocalState::Moving => "The rest is moving there.".to_owned(),
         };
         match self.home {
             Some((sdc, percent)) => {
                 format!("Local to {}: {percent} % is served there. {why}", name_of(sdc)).trim_end().to_owned()
             }
-            None => format!("The volume is local, but has no home. {why}"),
+            None => format!("The volume is local, but follows no host. {why}"),
         }
     }
 }

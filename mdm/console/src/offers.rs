@@ -28,6 +28,7 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
             let can_follow = members.all(|member| view.allows(member, Use::MoveAlong, seen.now_s));
             allows(Use::Move) && allows(Use::Switch) && can_follow
         }
+        "set-provisioning" | "set-coding" if view.locality(volume).is_some() => false,
         "set-provisioning" => allows(if volume.is_thick { Use::MakeThin } else { Use::MakeThick }),
         "set-coding" => allows(Use::SetCoding),
         "set-access-limit" => allows(if volume.is_read_only() { Use::AllowWrites } else { Use::ForbidWrites }),

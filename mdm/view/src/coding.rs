@@ -19,7 +19,8 @@ pub fn progress(view: &SystemView, pool: &StoragePool) -> Option<String> {
         let coded = own.coding?.coded_bytes;
         let all = own.data_bytes.max(coded);
         let percent = u128::from(coded) * 100 / u128::from(all.max(1));
-        Some(format!("{} of {} coded ({percent} %)", size(coded), size(all)))
+        let local = if view.extra.local_groups.contains_key(&pool.id) { "; local volumes stay mirrored" } else { "" };
+        Some(format!("{} of {} coded ({percent} %){local}", size(coded), size(all)))
     })
 }
 

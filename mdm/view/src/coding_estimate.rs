@@ -194,7 +194,10 @@ impl<'a> Forecast<'a> {
             Verdict::PresentScheme => &change,
             Verdict::DoesNotFit => return format!("{coding} is not possible yet: the servers have too little space."),
             Verdict::TooFewFaultUnits => return format!("{coding} is not possible: the pool has too few servers."),
-            Verdict::NoData => return "There is nothing to estimate: the pool's working devices have no data.".into(),
+            Verdict::NoData => {
+                return "There is nothing to estimate: the pool's working devices have no data of striped volumes."
+                    .into();
+            }
             Verdict::SmallLayers => "most of the data is in chunk layers that are too small or too sparse",
             Verdict::ExcludedVolumes => "most of the space belongs to thick volumes, or to volumes with coding off",
             Verdict::TableFull => "the chunk table would be full before the saved space could be used",

@@ -11,6 +11,7 @@ use mdm_api::command::{Severity, StoragePoolView, SystemView};
 use mdm_api::comparison::Comparison;
 use mdm_api::event::Event;
 use mdm_api::labels::GUEST_LABEL;
+use mdm_api::location::LocalState;
 use mdm_api::model::RebuildSpeed;
 use mdm_api::model::Volume;
 use mdm_api::placement::CHUNK_BYTES;
@@ -238,7 +239,12 @@ fn rebuild(view: &SystemView) -> String {
     let conversions = view.storage_pools.iter().filter_map(|own| {
         coding::conversion(view, &own.pool).map(|conversion| format!(" Pool {} is {conversion}.", own.pool.name))
     });
-    copying(view) + &named.chain(conversions).collect::<String>()
+    let following = match view.extra.localities.iter().filter(|own| own.state == LocalState::Moving).count() {
+        0 => None,
+        1 => Some(" 1 local volume is moving to the host of its user.".to_owned()),
+        count => Some(format!(" {count} local volumes are moving to the hosts of their users.")),
+    };
+    copying(view) + &named.chain(conversions).chain(following).collect::<String>()
 }
 
 fn backlog(facts: &Assessment) -> String {

@@ -446,6 +446,14 @@ mod tests {
     }
 
     #[test]
+    fn a_layout_is_no_label_and_a_local_one_cannot_be_thick() {
+        let local = given(&[("layout", "Local")]).expect("right");
+        assert_eq!((local.layout(), local.kept().count()), (Some(LayoutKind::Local), 0));
+        assert!(given(&[("layout", "near")]).is_err());
+        assert!(given(&[("layout", "local"), ("thick", "true")]).is_err());
+    }
+
+    #[test]
     fn nothing_smuggles_a_device_or_a_second_option_in() {
         for (name, value) in BAD {
             let error = given(&[(name, value)]).expect_err(value).to_string();

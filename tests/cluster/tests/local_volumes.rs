@@ -138,6 +138,8 @@ fn a_volume_that_is_made_local_in_use_is_served_by_the_host_of_its_client_and_ca
         })?;
         system.scli(&["volume", "move", "db", "--layout", "striped"])?;
         ensure!(json(system, &["volume", "show", "db"])?["layout"] == "striped");
+        let too_late = system.scli(&["volume", "move", "db", "--cancel"])?;
+        ensure!(too_late.contains("nothing was cancelled"), "{too_late}");
         ensure!(client.read_all()? == content, "the striped volume has another content");
         client.close()
     })

@@ -342,3 +342,11 @@ fn an_affected_disk_is_named_with_its_guest() {
     facts.volumes.push((view.volumes[0].id, Impact::Hangs));
     assert_eq!(volumes(&view, &facts), "Parts of pve.vm-100-disk-0 of VM 100 (web1) cannot be read or written.");
 }
+
+#[test]
+fn local_volumes_that_follow_their_users_are_counted_under_rebuild() {
+    let mut view = view([1024, 0, 0], [true; 3], Vec::new());
+    let of = |state| json!({ "vtree": 1, "home": [2, 50], "state": state });
+    view.extra.localities = serde_json::from_value(json!([of("Moving"), of("NoSpace"), of("Moving")])).unwrap();
+    assert!(shown(&status(&view, &[])).contains(" 2 local volumes are moving to the hosts of their users.\n"));
+}

@@ -68,14 +68,16 @@ pub fn reported_mib(pod: &Pod) -> anyhow::Result<i64> {
 
 pub fn volumes_grow_and_change_their_limits_while_in_use(site: &Site) -> anyhow::Result<()> {
     site.json(&["policy", "add", "--name", "yearly", "--every", "366d", "--keep", "1"])?;
-    for kind in ["xfs", "block"] {
+    for (kind, option, (field, value)) in
+        [("xfs", ("thick", "true"), ("provisioning", "thick")), ("block", ("layout", "local"), ("layout", "local"))]
+    {
         let request = CreateVolumeRequest {
-            parameters: map(&[("iops", "5000"), ("bandwidth", "200MiB"), ("policy", "yearly"), ("thick", "true")]),
+            parameters: map(&[("iops", "5000"), ("bandwidth", "200MiB"), ("policy", "yearly"), option]),
             ..claim("grows", kind, 320)
         };
         let volume = site.create(&request)?;
         ensure!(site.json(&["policy", "show", "yearly"])?["volumes"][0] == "grows", "the policy does not cover it");
-        ensure!(site.json(&["volume", "show", "grows"])?["provisioning"] == "thick");
+        ensure!(site.json(&["volume", "show", "grows"])?[field] == value);
         let pod = site.pod(1, &volume, "pod").start()?;
         pod.write(7)?;
         let before = reported_mib(&pod)?;

@@ -80,10 +80,10 @@ pub fn options_are_checked_and_kept(site: &mut Site) -> anyhow::Result<()> {
     let asked = |options| host.request("/VolumeDriver.Create", &json!({"Name": "kept", "Opts": options}).to_string());
     ensure!(asked(json!({"size": "400MiB", "fstype": "xfs"}))?.1["Err"] == "");
     ensure!(asked(json!(null))?.1["Err"] == "");
-    for other in
-        [json!({"fstype": "ext4"}), json!({"size": "1GiB"}), json!({"read-only": "true"}), json!({"copies": "3"})]
+    for (name, value) in
+        [("fstype", "ext4"), ("size", "1GiB"), ("read-only", "true"), ("copies", "3"), ("layout", "local")]
     {
-        let (_, answer) = asked(other)?;
+        let (_, answer) = asked(json!({name: value}))?;
         ensure!(answer["Err"].as_str().is_some_and(|why| why.contains("exists")), "{answer}");
     }
     let mounted = host.container(&["-v", "kept:/d"], "grep ' /d ' /proc/mounts")?;
@@ -95,7 +95,10 @@ pub fn options_are_checked_and_kept(site: &mut Site) -> anyhow::Result<()> {
     // Made on first use, with what the configuration says.
     let mounted = host.container(&["--volume-driver", "ashlar", "-v", "fresh:/d"], "grep ' /d ' /proc/mounts")?;
     ensure!(mounted.contains(" ext4 "), "{mounted}");
-    host.docker(&["volume", "rm", "kept", "fresh"]).map(drop)
+    ensure!(create("near", &["size=16MiB", "layout=local"])?.status.success());
+    host.container(&["-v", "near:/d"], "echo text > /d/file")?;
+    ensure!(site.scli(&["-o", "json", "volume", "show", "near"])?.contains(r#""layout": "local""#), "it is striped");
+    host.docker(&["volume", "rm", "kept", "fresh", "near"]).map(drop)
 }
 
 /// Copies of a volume in use, and of its snapshot, begin with what was there and go their own way.

@@ -283,7 +283,7 @@ impl State {
             (Some(LayoutKind::Striped), _) => NewVolume::Thin,
             (Some(LayoutKind::Local), None) => NewVolume::Local(LocalOrder::default()),
             (Some(LayoutKind::Local), Some(thick)) => {
-                let message = format!("Volume '{}' is thick, and only striped volumes can be thick", thick.name);
+                let message = format!("Volume '{}' is thick, and a local volume cannot be thick", thick.name);
                 return refuse(ErrorCode::WrongState, message, "make it thin with `scli volume set-provisioning`");
             }
         };
