@@ -20,7 +20,6 @@ pub mod identity;
 pub mod keys;
 pub mod limiter;
 pub mod link;
-mod locator;
 pub mod mapping;
 pub mod metrics;
 pub mod moving;

@@ -23,13 +23,12 @@ use mdm_client::outage::OnceAMinute;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, broadcast, follow};
-use sdc_client::runtime::{Answer, Client, Cluster, Opening};
+use sdc_client::runtime::{Answer, Client, Cluster, Locator, Opening};
 use sdc_client::session::WaitingReports;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::identity::Membership;
-use crate::locator::Locator;
 use crate::metrics::Metrics;
 
 /// Timeout of one attempt at a request; then it is retried.

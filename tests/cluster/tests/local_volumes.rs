@@ -175,16 +175,24 @@ fn writes_pause_for_under_3_s_at_the_full_budget_of_local_copies() {
 #[test]
 #[ignore = "long: writes 4 GiB, and prints the longest wait"]
 fn a_writer_at_full_speed_fills_twice_the_capacity_of_its_host() {
+    const WRITERS: usize = 8;
     let options = Options { mdm: 1, sds: 6, devices: 1, volumes: vec!["striped:8MiB"], ..Options::default() };
     with_system(&options, |system| {
         commands::send(system, [local("large", 2048 * MIB, Some("sds1"), None)])?;
         let mut client = connect(system, "large")?;
-        let (began, data, mut longest) = (Instant::now(), chunk(0), Duration::ZERO);
-        for index in 0..2048 {
-            let asked_at = Instant::now();
-            client.write(index * MIB, &data)?;
-            longest = longest.max(asked_at.elapsed());
-        }
+        let (address, began, data) = (system.nbd("large")?, Instant::now(), chunk(0));
+        let write_part = |first: u64| {
+            let mut client = Client::connect(&address)?;
+            (first..2048).step_by(WRITERS).try_fold(Duration::ZERO, |longest, index| {
+                let asked_at = Instant::now();
+                client.write(index * MIB, &data).map(|()| longest.max(asked_at.elapsed()))
+            })
+        };
+        let longest = std::thread::scope(|scope| {
+            let writers = Vec::from_iter((0..WRITERS as u64).map(|first| scope.spawn(move || write_part(first))));
+            let mut ended = writers.into_iter().map(|writer| writer.join().expect("a writer has panicked"));
+            ended.try_fold(Duration::ZERO, |longest, own| own.map(|own| own.max(longest)))
+        })?;
         println!("2 GiB took {:.1?}, and the longest write {longest:.1?}", began.elapsed());
         let mut read = vec![0; data.len()];
         (0..2048).try_for_each(|index| {

@@ -12,6 +12,7 @@ mod connect;
 mod event_loop;
 pub mod framed;
 mod link;
+mod locator;
 mod read_buffer;
 mod renewal;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use mdm_api::latency::{ClientTimes, ReadWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::locator::Locator;
 pub use changes::ChangedBlocks;
 pub use clock::now;
 pub use cluster::{Answer, Cluster, Opening};

@@ -10,8 +10,9 @@ use mdm_net::same_host;
 /// The sockets are tried again after so long, or when a server has started.
 const AGAIN: Duration = Duration::from_secs(30);
 
+/// Remembers what it has found.
 #[derive(Default)]
-pub(crate) struct Locator {
+pub struct Locator {
     location: Location,
     /// When the sockets were tried, and the processes that the map had then.
     tried_at: Option<Instant>,
@@ -19,7 +20,8 @@ pub(crate) struct Locator {
 }
 
 impl Locator {
-    pub(crate) async fn locate(&mut self, map: &ClusterMap) -> Location {
+    /// Where this process runs, among the data servers of the map.
+    pub async fn locate(&mut self, map: &ClusterMap) -> Location {
         let processes = Vec::from_iter(map.all_sds().map(|sds| (sds.id, sds.incarnation)));
         let is_due = processes != self.processes || self.tried_at.is_none_or(|at| at.elapsed() >= AGAIN);
         if let Some(system) = map.system().filter(|_| is_due) {
