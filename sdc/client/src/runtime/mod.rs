@@ -31,10 +31,10 @@ use mdm_api::latency::{ClientTimes, ReadWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::locator::Locator;
 pub use changes::ChangedBlocks;
 pub use clock::now;
 pub use cluster::{Answer, Cluster, Opening};
+pub use locator::Locator;
 pub use volume::{Pause, Volume, VolumeState};
 
 use crate::io::IoError;
