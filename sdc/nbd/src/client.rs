@@ -89,6 +89,11 @@ impl Client {
         self.stream.set_write_timeout(timeout)
     }
 
+    /// Limits how long a send may block. The kernel keeps this limit when it takes the socket.
+    pub fn set_send_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_write_timeout(Some(timeout))
+    }
+
     /// The socket, to be handed to the kernel. Nothing of it has been read ahead.
     pub fn into_stream(self) -> UnixStream {
         self.stream

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
@@ -24,12 +24,19 @@ pub(super) type Bound = (&'static str, u64);
 
 /// Sets the queue limits, then has the kernel read the partition table. Failures are only logged: the device works without either.
 pub(super) fn set_up(holder: &[OsString], device: &Path, bounds: &[Bound]) {
-    if let Err(error) = run(holder, device, bounds) {
-        tracing::warn!(device = %device.display(), %error, "cannot read the partition table of the device or set its queue limits");
+    match begin_set_up(holder, device, bounds).map(|end| end.recv_timeout(TIMEOUT)) {
+        Ok(Err(RecvTimeoutError::Timeout)) => {
+            tracing::info!(device = %device.display(), "the partitions of the device will appear as soon as the volume answers");
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::warn!(device = %device.display(), %error, "cannot read the partition table of the device or set its queue limits");
+        }
     }
 }
 
-fn run(holder: &[OsString], device: &Path, bounds: &[Bound]) -> Result<(), AttachError> {
+/// The same without waiting. The channel closes at the end.
+pub(super) fn begin_set_up(holder: &[OsString], device: &Path, bounds: &[Bound]) -> Result<Receiver<()>, AttachError> {
     let [program, first @ ..] = holder else {
         return Err(AttachError::Holder("no program is configured".to_owned()));
     };
@@ -51,10 +58,7 @@ fn run(holder: &[OsString], device: &Path, bounds: &[Bound]) -> Result<(), Attac
         drop(ended);
     };
     thread::Builder::new().spawn(wait).map_err(failed("cannot start a thread"))?;
-    if end.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-        tracing::info!(device = %device.display(), "the partitions of the device will appear as soon as the volume answers");
-    }
-    Ok(())
+    Ok(end)
 }
 
 /// The process apart: `DEVICE [NAME=VALUE]...`.

@@ -26,6 +26,7 @@ mod motion;
 pub mod nbd;
 pub mod netlink;
 mod pace;
+mod patience;
 pub(crate) mod reservation;
 pub(crate) mod shutdown;
 pub mod state;
@@ -47,6 +48,7 @@ use failures::Failures;
 use links::{Links, Named};
 use motion::Motion;
 pub use pace::Pace;
+use patience::{Late, Patience};
 pub use state::Mechanism;
 use state::{Record, Records};
 
@@ -140,8 +142,8 @@ pub fn probe() -> Result<Mechanism, AttachError> {
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two attempts to give new sockets to devices whose volumes are not served yet.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Between two checks of devices without an event: not every death of a socket is reported.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two checks of devices without an event: not every death of a socket is reported, and no standstill is.
+const CHECK_INTERVAL: Duration = Duration::from_secs(netlink::TIMEOUT_S);
 
 /// Makes and removes devices. Clones share their book-keeping.
 #[derive(Debug, Clone)]
@@ -271,17 +273,16 @@ impl Attacher {
         }
         let events = netlink::DeadLinks::open().map_err(failed("cannot listen to nbd events"))?;
         let mut dead = self.blocking(Inner::kernel_devices).await?;
-        let mut counters = BTreeMap::new();
+        let mut patience = Patience::new(dead.clone());
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         loop {
             if Instant::now() >= next_check {
-                let before = std::mem::take(&mut counters);
-                counters = self.blocking(Inner::motions).await?;
-                let stands_still = |index: &u32| {
-                    let (before, now) = (before.get(index), counters.get(index));
-                    before.zip(now).is_some_and(|(before, now)| now.stands_still_since(*before))
-                };
-                dead.extend(counters.keys().copied().filter(stands_still));
+                let orders = patience.check(self.blocking(Inner::motions).await?);
+                dead.extend(orders.iter().filter(|(_, late)| **late == Late::Resent).map(|(index, _)| *index));
+                if !orders.is_empty() {
+                    let awaited = self.blocking(move |inner| inner.treat_late_requests(&orders)).await?;
+                    awaited.into_iter().for_each(|index| patience.note_awaited(index));
+                }
                 next_check = Instant::now() + CHECK_INTERVAL;
             }
             if !dead.is_empty() {
@@ -602,6 +603,22 @@ impl Inner {
     fn motions(&self) -> Result<BTreeMap<u32, Motion>, AttachError> {
         let devices = self.kernel_devices()?.into_iter();
         Ok(devices.filter_map(|index| Some((index, Motion::of(index).ok()?))).collect())
+    }
+
+    /// Returns the devices that the kernel now waits for. What is left undone is ordered again at the next check.
+    fn treat_late_requests(&self, orders: &BTreeMap<u32, Late>) -> Result<Vec<u32>, AttachError> {
+        let mut awaited = Vec::new();
+        for record in self.records.all()?.into_iter().flatten().filter(|record| record.mechanism == Mechanism::Nbd) {
+            let Some(late) = orders.get(&record.index).copied() else { continue };
+            let Ok(_claim) = Claim::new(self, &record.volume, Duration::ZERO) else { continue };
+            match nbd::treat_late_requests(&self.config, &record, late) {
+                Ok(()) => awaited.extend((late == Late::Awaited).then_some(record.index)),
+                Err(error) => {
+                    tracing::warn!(volume = record.volume.name, %error, "cannot change the time-out of the device")
+                }
+            }
+        }
+        Ok(awaited)
     }
 
     /// Offers new sockets to kernel devices. Those that could not be helped yet.

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 /// Counters of a block device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Motion {
-    answered: u64,
-    in_flight: u64,
+    pub(super) answered: u64,
+    pub(super) in_flight: u64,
 }
 
 impl Motion {
@@ -29,6 +29,10 @@ impl Motion {
     /// True if something has been in flight since `before` and nothing was answered.
     pub(super) fn stands_still_since(self, before: Self) -> bool {
         before.in_flight > 0 && self.in_flight > 0 && self.answered == before.answered
+    }
+
+    pub(super) fn has_moved_since(self, before: Self) -> bool {
+        self.answered != before.answered
     }
 
     /// True if what was in flight at `start` has been answered, as far as numbers tell.

@@ -4,9 +4,9 @@
 //! sent again by the kernel when its time-out fires ([`TIMEOUT_S`]), later ones as soon as there are new sockets. With the
 //! daemon away for more than 24 hours the device fails.
 //!
-//! What a device is asked must be answered within that time-out, or the kernel asks again from the beginning, for ever.
-//! So the kernel is not offered zeroing that keeps its space, which is as slow as writing and has no upper bound; it writes
-//! the zeros itself. Discards have a bound, and so has what is in flight under a limit ([`super::pace`]).
+//! The kernel waits for a slow device, and resends to one that stands still ([`super::patience`]). So some request must be answered
+//! within each time-out. The kernel is not offered zeroing that keeps its space, which is as slow as writing and has no upper bound; it
+//! writes the zeros itself. Discards have a bound, and so has what is in flight under a limit ([`super::pace`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -14,9 +14,10 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::device_setup::{Bound, set_up};
+use super::device_setup::{Bound, begin_set_up, set_up};
 use super::netlink::{Nbd, TIMEOUT_S};
 use super::pace::Pace;
+use super::patience::Late;
 use super::state::{Mechanism, Record, Records};
 use super::{AttachConfig, AttachError, VolumeSpec, failed, motion};
 use crate::client::{Client, ClientError, ExportInfo};
@@ -26,6 +27,10 @@ use crate::wire::flags;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest discard: as many chunks as the data client gives back side by side.
 const DISCARD_BOUND: Bound = ("discard_max_bytes", 64 << 20);
+/// When a request is late, in milliseconds.
+const LATE_BOUND: Bound = ("io_timeout", 1000 * TIMEOUT_S);
+/// With the kernel's own 128 KiB, a buffered read of a large file waits for one round trip after the other.
+const READ_AHEAD: Bound = ("read_ahead_kb", 1024);
 /// How long what is in flight may take before a device grows: it may have to be sent again first.
 const DRAINING: Duration = Duration::from_secs(TIMEOUT_S + 2);
 /// What the server offers and the kernel does not get.
@@ -40,12 +45,18 @@ fn sockets(
     volume: &VolumeSpec,
     count: usize,
 ) -> Result<(Vec<UnixStream>, ExportInfo), AttachError> {
-    let first = Client::connect(&config.socket, &volume.export, TIMEOUT)?;
+    let connect = || {
+        let client = Client::connect(&config.socket, &volume.export, TIMEOUT)?;
+        // The kernel cannot disconnect a device while a send blocks, and sets no limit of its own for a device that it waits for.
+        client.set_send_timeout(Duration::from_secs(TIMEOUT_S)).map_err(ClientError::from)?;
+        Ok::<_, AttachError>(client)
+    };
+    let first = connect()?;
     let info = first.info();
     let count = if info.flags & flags::CAN_MULTI_CONN == 0 { 1 } else { count.clamp(1, 16) };
     let mut sockets = vec![first.into_stream()];
     for _ in 1..count {
-        sockets.push(Client::connect(&config.socket, &volume.export, TIMEOUT)?.into_stream());
+        sockets.push(connect()?.into_stream());
     }
     Ok((sockets, info))
 }
@@ -79,8 +90,10 @@ pub(super) fn attach(config: &AttachConfig, records: &Records, volume: &VolumeSp
         }
         return Err(error);
     }
-    let mut bounds = Pace::default().bounds(sockets.len() as u64).to_vec();
+    let mut bounds = vec![LATE_BOUND];
+    bounds.extend(Pace::default().bounds(sockets.len() as u64));
     bounds.extend((server_flags & flags::TRIM != 0).then_some(DISCARD_BOUND));
+    bounds.push(READ_AHEAD);
     set_up(&config.holder, &record.device, &bounds);
     Ok(record)
 }
@@ -142,6 +155,23 @@ pub(super) fn reconnect(config: &AttachConfig, record: &Record) -> Result<(), At
     open()?.reconfigure(record.index, &sockets, &identity).map_err(failed("the kernel refuses new sockets"))
 }
 
+/// Does not wait for the device, which may need new sockets from the caller.
+pub(super) fn treat_late_requests(config: &AttachConfig, record: &Record, late: Late) -> Result<(), AttachError> {
+    let identity = Record::identity(config.links.system, &record.volume);
+    open()?.treat_late_requests(record.index, late, &identity).map_err(failed("the kernel refuses the time-out"))?;
+    match late {
+        Late::Awaited => begin_set_up(&config.holder, &record.device, &[LATE_BOUND]).map(drop),
+        Late::Resent => Ok(()),
+    }
+}
+
+/// The present read-ahead, which may be an administrator's. Linux 6.12 resets it with each change of the size or of a limit.
+fn read_ahead(index: u32) -> Result<Bound, AttachError> {
+    let path = format!("/sys/block/nbd{index}/bdi/read_ahead_kb");
+    let kib = fs::read_to_string(&path).and_then(|text| text.trim().parse().map_err(io::Error::other));
+    Ok((READ_AHEAD.0, kib.map_err(failed(format!("cannot read {path}")))?))
+}
+
 /// Newer kernels wait until nothing is in flight, and let nobody attach, reconnect or detach any nbd device meanwhile. So the
 /// device has living sockets before, the volume answers, and what it was asked has been answered.
 pub(super) fn resize(config: &AttachConfig, record: &Record, size_bytes: u64) -> Result<(), AttachError> {
@@ -153,9 +183,10 @@ pub(super) fn resize(config: &AttachConfig, record: &Record, size_bytes: u64) ->
     let drains = motion::drains(record.index, DRAINING).map_err(failed("cannot read the counters of the device"))?;
     drains.then_some(()).ok_or_else(silent)?;
     let identity = Record::identity(config.links.system, &record.volume);
+    let read_ahead = read_ahead(record.index)?;
     open()?.resize(record.index, size_bytes, &identity).map_err(failed("the kernel refuses the new size"))?;
     // Older kernels forget it with the size.
-    set_up(&config.holder, &record.device, &[DISCARD_BOUND]);
+    set_up(&config.holder, &record.device, &[DISCARD_BOUND, read_ahead]);
     Ok(())
 }
 
@@ -163,7 +194,8 @@ pub(super) fn resize(config: &AttachConfig, record: &Record, size_bytes: u64) ->
 /// the queue has: the kernel shows it to nobody while a bound waits for requests that wait for new sockets from here.
 pub(super) fn bound(config: &AttachConfig, record: &Record, pace: Pace) -> Result<(), AttachError> {
     let connections = connections(record.index)? as u64;
-    set_up(&config.holder, &record.device, &pace.bounds(connections));
+    let [request_kib, requests] = pace.bounds(connections);
+    set_up(&config.holder, &record.device, &[request_kib, requests, read_ahead(record.index)?]);
     match pace.too_slow(connections) {
         Some(Pace { requests, bytes }) => {
             Err(AttachError::TooSlow { name: record.volume.name.clone(), requests, bytes })

@@ -19,6 +19,8 @@ use std::os::unix::net::UnixStream;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 use tokio::io::unix::AsyncFd;
 
+use super::patience::Late;
+
 const NETLINK_GENERIC: u32 = 16;
 const NLMSG_ERROR: u16 = 2;
 const FLAG_REQUEST: u16 = 1;
@@ -31,7 +33,7 @@ const BUFFER: usize = 16 << 10;
 /// Logical and, since the kernel has one number for both, physical sector of our devices, bytes: that of ordinary disks, so
 /// that file systems and partition tables can be moved to and fro. 4096 is what the servers like best.
 const BLOCK_BYTES: u64 = 512;
-/// A request on a dead or silent socket is sent again after this long, seconds. 0 would mean 30.
+/// A request is late after this long, seconds.
 pub const TIMEOUT_S: u64 = 5;
 /// A device without sockets waits this long for new ones before it fails, seconds.
 const DEAD_CONNECTION_TIMEOUT_S: u64 = 24 * 60 * 60;
@@ -227,8 +229,13 @@ impl Nbd {
     pub fn reconfigure(&mut self, index: u32, sockets: &[UnixStream], identity: &str) -> io::Result<()> {
         let request = self.request(command::RECONFIGURE).u32(attribute::INDEX, index);
         let request = request.text(attribute::BACKEND_IDENTIFIER, identity);
-        let request = times(socket_list(request, &descriptors(sockets)));
-        self.ask(request).map(drop)
+        self.ask(socket_list(request, &descriptors(sockets))).map(drop)
+    }
+
+    /// With [`Late::Awaited`], as for a new device, the kernel sets the queue's `io_timeout` to 30 s.
+    pub fn treat_late_requests(&mut self, index: u32, late: Late, identity: &str) -> io::Result<()> {
+        let request = self.request(command::RECONFIGURE).u32(attribute::INDEX, index);
+        self.ask(times(request.text(attribute::BACKEND_IDENTIFIER, identity), late)).map(drop)
     }
 
     /// Changes the size. Newer kernels wait for all that is in flight first, and for no time-out.
@@ -263,8 +270,9 @@ fn socket_list(message: Message, descriptors: &[u32]) -> Message {
     })
 }
 
-fn times(message: Message) -> Message {
-    message.u64(attribute::TIMEOUT, TIMEOUT_S).u64(attribute::DEAD_CONNECTION_TIMEOUT, DEAD_CONNECTION_TIMEOUT_S)
+fn times(message: Message, late: Late) -> Message {
+    let timeout_s = if late == Late::Resent { TIMEOUT_S } else { 0 };
+    message.u64(attribute::TIMEOUT, timeout_s).u64(attribute::DEAD_CONNECTION_TIMEOUT, DEAD_CONNECTION_TIMEOUT_S)
 }
 
 fn connect(family: u16, descriptors: &[u32], size_bytes: u64, server_flags: u16, identity: &str) -> Message {
@@ -272,7 +280,7 @@ fn connect(family: u16, descriptors: &[u32], size_bytes: u64, server_flags: u16,
         .u64(attribute::SIZE_BYTES, size_bytes)
         .u64(attribute::BLOCK_SIZE_BYTES, BLOCK_BYTES)
         .u64(attribute::SERVER_FLAGS, u64::from(server_flags));
-    socket_list(times(message), descriptors).text(attribute::BACKEND_IDENTIFIER, identity)
+    socket_list(times(message, Late::Awaited), descriptors).text(attribute::BACKEND_IDENTIFIER, identity)
 }
 
 /// Id and event group of the nbd family.
@@ -367,7 +375,7 @@ mod tests {
             12, 0, 2, 0,  0, 0, 0, 0x40, 0, 0, 0, 0,
             12, 0, 3, 0,  0, 2, 0, 0, 0, 0, 0, 0,
             12, 0, 5, 0,  0x6d, 0x0d, 0, 0, 0, 0, 0, 0,
-            12, 0, 4, 0,  5, 0, 0, 0, 0, 0, 0, 0,
+            12, 0, 4, 0,  0, 0, 0, 0, 0, 0, 0, 0,
             12, 0, 8, 0,  0x80, 0x51, 1, 0, 0, 0, 0, 0,
             28, 0, 7, 0x80,
                 12, 0, 1, 0x80,  8, 0, 1, 0,  5, 0, 0, 0,

@@ -1,8 +1,7 @@
 //! Limits of what a kernel nbd device has in flight.
 //!
-//! The kernel counts from when it sent a request. What waits for its turn under a limit for longer than the kernel's
-//! time-out is sent again from its beginning, over new connections, and the copy counts against the limit too. So the queue
-//! is kept so short that its last request is answered in half that time.
+//! The kernel counts from when it sent a request, and logs each one that waits for its turn under a limit for longer than the time-out.
+//! So the queue is kept so short that its last request is answered in half that time.
 
 use super::device_setup::Bound;
 use super::netlink::TIMEOUT_S;
@@ -12,7 +11,7 @@ const REQUESTS: u64 = 128;
 /// The least that the kernel takes.
 const REQUESTS_MIN: u64 = 4;
 /// Longest request, KiB, unless there are limits. With the kernel's own 1280 a queue holds 160 MiB, which a host on a slow link
-/// or processor does not write within the time-out: it would send the same again for ever.
+/// or processor does not write within the time-out.
 const REQUEST_KIB: u64 = 128;
 /// The least that the kernel takes: a page.
 const REQUEST_KIB_MIN: u64 = 4;

@@ -43,7 +43,7 @@ enum On {
 /// A step: its name, where it runs, and what it does. It says what it measured.
 type Step = (&'static str, On, fn(&mut World<'_>, Extent) -> anyhow::Result<String>);
 
-const STEPS: [Step; 17] = [
+const STEPS: [Step; 18] = [
     ("a mapped volume becomes a block device by itself", On::Every, files::appears),
     ("ext4 and xfs hold what heavy activity left in them", On::Every, files::activity),
     ("a device behaves as disks do", On::First, device::manners),
@@ -51,6 +51,7 @@ const STEPS: [Step; 17] = [
     ("a mounted device grows with its volume", On::Last, space::resize),
     ("a volume that grew while the client was away is no trap", On::Last, time_out::grown_meanwhile),
     ("what takes long does not look dead to the kernel", On::Last, time_out::is_kept),
+    ("a slow queue is awaited, and the read-ahead is kept", On::Every, time_out::is_awaited),
     ("a volume that is silent when it is attached is good as soon as it answers", On::First, time_out::outlived),
     ("links follow the names of volumes", On::First, names::follow),
     ("a device that somebody else takes down comes back", On::First, names::come_back),

@@ -43,6 +43,34 @@ pub fn is_kept(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
     ))
 }
 
+/// A queue that needs three time-outs ends without a resend. The read-ahead of a new device
+/// is large, and an administrator's value outlasts limits and growth.
+pub fn is_awaited(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
+    const QUEUE: &str = "/sys/block/$(basename $(readlink /dev/ashlar/long))/queue";
+    let has = |world: &mut World<'_>, file: &str, value: u32| {
+        world.wait(&format!("{file} is {value}"), TIMEOUT, &format!("[ $(cat {QUEUE}/{file}) = {value} ]")).map(drop)
+    };
+    world.make_volume("long", "32MiB")?;
+    has(world, "read_ahead_kb", 1024)?;
+    has(world, "io_timeout", 5000)?;
+    world.run(&format!("echo 512 >{QUEUE}/read_ahead_kb"))?;
+    world.system.scli(&["volume", "resize", "long", "--size", "64MiB"])?;
+    world.wait("it has grown", TIMEOUT, &format!("[ $(blockdev --getsize64 /dev/ashlar/long) = {} ]", 64 << 20))?;
+    has(world, "read_ahead_kb", 512)?;
+    world.system.scli(&["volume", "limit", "long", "--sdc", "guest", "--bandwidth", "1MiB"])?;
+    has(world, "nr_requests", 20)?;
+    has(world, "read_ahead_kb", 512)?;
+    // The data client has shortened the queue for this limit. The long one stands for a volume that is slow for another reason.
+    world.run(&format!("echo 128 >{QUEUE}/nr_requests"))?;
+    let (before, started) = (timed_out(world, "long")?, Instant::now());
+    world.machine.run("dd if=/dev/zero of=/dev/ashlar/long bs=16M count=1 oflag=direct", Duration::from_secs(240))?;
+    let (took, cut) = (started.elapsed(), timed_out(world, "long")? - before);
+    ensure!(took > Duration::from_secs(10), "the queue took only {took:?}");
+    ensure!(!harness::checks_speed() || cut == 0, "the kernel lost patience {cut} times");
+    world.remove_volume("long")?;
+    Ok(format!("a queue of {:.1} s with {cut} time-outs", took.as_secs_f64()))
+}
+
 /// A volume that grew while the data client was away, with writers waiting: newer kernels let nothing happen on any nbd
 /// device while one with waiting requests takes a new size.
 pub fn grown_meanwhile(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
