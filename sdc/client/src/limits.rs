@@ -22,10 +22,12 @@ pub const REQUEST_WINDOW: u64 = 128;
 pub const LOCAL_AGAIN_MS: u64 = 100;
 /// A read that a secondary has not answered for this long goes to the primary.
 pub const LOCAL_SILENCE_MS: u64 = 500;
-/// Reads that a session has under way at secondaries. More go to the primaries: a deep queue gains more from the disks of all hosts.
-pub const LOCAL_LOAD_MAX: u32 = 16;
-/// A read counts towards [`LOCAL_LOAD_MAX`] once for each of so many bytes.
+/// Reads that a session may have under way at secondaries in any case. More go there while this host answers sooner than the others.
+pub const LOCAL_LOAD_MIN: u32 = 16;
+/// A read counts towards [`LOCAL_LOAD_MIN`] once for each of so many bytes.
 pub const LOCAL_LOAD_BYTES: u32 = 64 << 10;
+/// While a deep queue stays on this host, one read in so long goes to another host, to see whether that has become faster.
+pub const REMOTE_PROBE_MS: u64 = 250;
 
 /// The first wait before a request is sent again, doubled for each further one.
 pub const BACKOFF_MS_MIN: u64 = 5;

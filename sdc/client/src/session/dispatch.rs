@@ -11,7 +11,7 @@ use sds_api::open::OpenRefusal;
 use super::operation::backoff_ms;
 use super::piece::{Piece, Slot, State, Work};
 use super::trim::{Trim, TrimMethod};
-use super::{Action, Path, Ready, Session, Step, local};
+use super::{Action, Path, Ready, Session, Step};
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{PIECES_PER_OPERATION_MAX, SILENCE_CHECK_MS};
 
@@ -153,7 +153,7 @@ impl Session {
     pub(super) fn unlink(&mut self, slot: Slot) {
         let Some(piece) = self.pieces.get_mut(slot) else { return };
         if std::mem::take(&mut piece.is_at_secondary) {
-            self.local_load -= local::load(piece);
+            self.read_balance.release(piece);
         }
         match piece.state {
             State::Ready | State::Held | State::Passed | State::Parked(_) => {}

@@ -134,8 +134,7 @@ pub struct Session {
     strays: Strays,
     /// When a server last said "no space".
     no_space_at: Nanos,
-    /// What is under way at secondaries.
-    local_load: u32,
+    read_balance: local::ReadBalance,
     /// Pieces in state `Waiting`.
     waiting: BTreeSet<(Nanos, Slot)>,
     deadlines: BTreeSet<(Nanos, IoId)>,
@@ -196,7 +195,7 @@ impl Session {
             trim_method: TrimMethod::default(),
             strays: Strays::default(),
             no_space_at: Nanos(0),
-            local_load: 0,
+            read_balance: Default::default(),
             waiting: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             next_check: Nanos::NEVER,
@@ -492,7 +491,7 @@ impl Session {
         self.order = Order::default();
         self.payload_bytes = 0;
         self.uncertain = 0;
-        self.local_load = 0;
+        self.read_balance = Default::default();
         self.flushes.clear();
         self.with_tails.clear();
         self.pieces.clear();

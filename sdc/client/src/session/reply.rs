@@ -33,8 +33,11 @@ impl Session {
             self.stats.late_answers += 1;
             return;
         }
-        if let Some(Path::Open { attempts, .. }) = self.paths.get_mut(&sds) {
+        if let Some(Path::Open { attempts, is_local, .. }) = self.paths.get_mut(&sds) {
             *attempts = 0;
+            if matches!(piece.work, Work::Read) && reply.result.is_ok() {
+                self.read_balance.answered(*is_local, sent_at, step.now);
+            }
         }
         self.sent.remove(reply.tag);
         let is_at_secondary = piece.is_at_secondary;

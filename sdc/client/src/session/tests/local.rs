@@ -11,7 +11,7 @@ use sds_api::client_codec::piece_checksums;
 use super::quiet;
 use super::world::{PG_COUNT, config, first_map};
 use crate::io::{IoId, IoRequest};
-use crate::limits::{LOCAL_AGAIN_MS, LOCAL_LOAD_MAX, SILENCE_CHECK_MS};
+use crate::limits::{LOCAL_AGAIN_MS, LOCAL_LOAD_MIN, REMOTE_PROBE_MS, SILENCE_CHECK_MS};
 use crate::session::{Action, Event, Session};
 
 const PRIMARY: SdsId = SdsId(1);
@@ -62,9 +62,13 @@ impl Host {
 }
 
 fn data(tag: u64, is_intact: bool) -> Event {
+    data_from(LOCAL, tag, is_intact)
+}
+
+fn data_from(sds: SdsId, tag: u64, is_intact: bool) -> Event {
     let data = vec![Bytes::from(vec![7; 4096])];
     let checksums = piece_checksums(0, &data).into_iter().map(|sum| sum ^ u32::from(!is_intact)).collect();
-    Event::Reply(LOCAL, ClientReply { tag, result: Ok(ClientAnswer::Data { checksums, data }) })
+    Event::Reply(sds, ClientReply { tag, result: Ok(ClientAnswer::Data { checksums, data }) })
 }
 
 fn refusal(tag: u64, error: ClientError) -> Event {
@@ -110,7 +114,7 @@ fn whatever_goes_wrong_at_the_secondary_sends_the_read_to_the_primary() {
 #[test]
 fn a_secondary_that_has_refused_is_asked_again_soon() {
     let mut host = Host::new(|sds| sds == LOCAL);
-    for _ in 0..2 * LOCAL_LOAD_MAX {
+    for _ in 0..2 * LOCAL_LOAD_MIN {
         let (sds, tag) = host.read();
         assert_eq!(sds, LOCAL);
         host.step(refusal(tag, ClientError::WrongPrimary(None)));
@@ -119,10 +123,32 @@ fn a_secondary_that_has_refused_is_asked_again_soon() {
 }
 
 #[test]
-fn a_deep_queue_overflows_to_the_primaries() {
+fn a_deep_queue_overflows_to_the_primaries_while_nothing_is_known_of_their_speed() {
     let mut host = Host::new(|sds| sds == LOCAL);
-    let sent: Vec<(SdsId, u64)> = (0..3 * LOCAL_LOAD_MAX).map(|_| host.read()).collect();
-    assert_eq!(sent.iter().filter(|(sds, _)| *sds == LOCAL).count(), LOCAL_LOAD_MAX as usize);
+    let sent: Vec<(SdsId, u64)> = (0..3 * LOCAL_LOAD_MIN).map(|_| host.read()).collect();
+    assert_eq!(sent.iter().filter(|(sds, _)| *sds == LOCAL).count(), LOCAL_LOAD_MIN as usize);
     host.step(data(sent[0].1, true));
     assert_eq!([host.read().0, host.read().0], [LOCAL, PRIMARY]);
+}
+
+#[test]
+fn a_deep_queue_stays_on_this_host_for_as_long_as_that_answers_sooner() {
+    const DEPTH: u32 = 3 * LOCAL_LOAD_MIN;
+    let mut host = Host::new(|sds| sds == LOCAL);
+    // Returns how many reads have left the host.
+    let round = |host: &mut Host, local_ms: u64, remote_ms: u64| {
+        let took_ms = |sds| if sds == LOCAL { local_ms } else { remote_ms };
+        let (began, mut sent) = (host.now, Vec::from_iter((0..DEPTH).map(|_| host.read())));
+        sent.sort_by_key(|(sds, _)| took_ms(*sds));
+        for (sds, tag) in &sent {
+            host.now = began.plus_ms(took_ms(*sds));
+            host.step(data_from(*sds, *tag, true));
+        }
+        sent.iter().filter(|(sds, _)| *sds == PRIMARY).count() as u32
+    };
+    let overflow = DEPTH - LOCAL_LOAD_MIN;
+    assert_eq!([round(&mut host, 1, 5), round(&mut host, 1, 5)], [overflow, 0]);
+    host.now = host.now.plus_ms(REMOTE_PROBE_MS);
+    assert_eq!(round(&mut host, 1, 5), 1);
+    assert_eq!([round(&mut host, 9, 5), round(&mut host, 9, 5)], [0, overflow]);
 }
