@@ -77,9 +77,9 @@ pub async fn create(
                 .map_err(|_| "encryption takes 1 MiB, so an encrypted xfs volume needs size=301MiB or more")?;
         }
         trial::check(&spec, size_bytes, directory).await.map_err(|failure| failure.text)?;
-        let storage_pool = Some(ObjectRef(pool.to_string()));
+        let storage_pool = Some(ObjectRef(pool.id.to_string()));
         let command = AdminCommand::AddVolume { name: names::system_name(name), storage_pool, size_bytes, labels };
-        let command = command.thick_if(given.is_thick() == Some(true)).with_layout(given.layout());
+        let command = command.thick_if(given.is_thick() == Some(true)).with_layout_in(pool, given.layout());
         match system.change(command, left(until)).await {
             Ok(_) => return Ok(()),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::VolumeNameInUse => {}

@@ -144,6 +144,8 @@ pub enum AdminCommand {
         min_isr: u8,
         pg_count: u32,
         media: Media,
+        #[serde(default, skip_serializing_if = "LayoutKind::is_striped")]
+        layout: LayoutKind,
     },
     /// The full form of `SetStoragePool`, with the settings for its disks and for compression. `None`: as it is.
     ConfigureStoragePool {
@@ -157,6 +159,8 @@ pub enum AdminCommand {
         compress: Option<Compress>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pack_after_s: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        layout: Option<LayoutKind>,
         /// The parity of one more copy may take the spare server of erasure coding. The leader checks this, and does not log it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         accepts_no_spare: bool,
@@ -287,6 +291,7 @@ pub enum AdminCommand {
     RemoveSdc {
         sdc: ObjectRef,
     },
+    /// From a caller, it means the default layout of the pool. In the log, it is striped.
     AddVolume {
         name: String,
         storage_pool: Option<ObjectRef>,
@@ -301,6 +306,13 @@ pub enum AdminCommand {
         size_bytes: u64,
         labels: BTreeMap<String, String>,
     },
+    /// As `AddVolume`, but striped in any pool. The leader logs `AddVolume` for it.
+    AddStripedVolume {
+        name: String,
+        storage_pool: Option<ObjectRef>,
+        size_bytes: u64,
+        labels: BTreeMap<String, String>,
+    },
     /// As `AddVolume`, with placement groups of its own. `near` is the data server that is to lead them. The bands of a pool's first
     /// local volume are at most `band_bytes_max`, so that tests reach their ends with little data.
     AddLocalVolume {
@@ -310,6 +322,9 @@ pub enum AdminCommand {
         labels: BTreeMap<String, String>,
         near: Option<ObjectRef>,
         band_bytes_max: Option<u64>,
+        /// Beyond the pool's budget, it is striped instead of refused.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        or_striped: bool,
     },
     /// Reserves the whole size of a volume, or ends the reservation.
     SetThick {
@@ -549,15 +564,32 @@ impl AdminCommand {
         }
     }
 
-    /// With the local layout, turns `AddVolume` into `AddLocalVolume`. Other commands stay as they are.
+    /// Turns `AddVolume` into the command for this layout. Other commands stay as they are.
     #[must_use]
     pub fn with_layout(self, layout: Option<LayoutKind>) -> Self {
-        match self {
-            Self::AddVolume { name, storage_pool, size_bytes, labels } if layout == Some(LayoutKind::Local) => {
-                Self::AddLocalVolume { name, storage_pool, size_bytes, labels, near: None, band_bytes_max: None }
+        match (self, layout) {
+            (Self::AddVolume { name, storage_pool, size_bytes, labels }, Some(LayoutKind::Local)) => {
+                Self::AddLocalVolume {
+                    name,
+                    storage_pool,
+                    size_bytes,
+                    labels,
+                    near: None,
+                    band_bytes_max: None,
+                    or_striped: false,
+                }
             }
-            other => other,
+            (Self::AddVolume { name, storage_pool, size_bytes, labels }, Some(LayoutKind::Striped)) => {
+                Self::AddStripedVolume { name, storage_pool, size_bytes, labels }
+            }
+            (other, _) => other,
         }
+    }
+
+    /// As [`Self::with_layout`], but only if the pool has another default. Managers of release 0.5.0 know only `AddVolume`.
+    #[must_use]
+    pub fn with_layout_in(self, pool: &StoragePool, layout: Option<LayoutKind>) -> Self {
+        self.with_layout(layout.filter(|layout| *layout == LayoutKind::Local || *layout != pool.layout))
     }
 }
 

@@ -121,6 +121,9 @@ pub struct JobView {
     pub volume_name: String,
     /// The storage pool of a move, or the backup store.
     pub target: String,
+    /// The layout that a move was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout: Option<LayoutKind>,
     /// An account, or `policy NAME`.
     pub requester: String,
     pub state: JobState,

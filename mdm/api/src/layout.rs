@@ -26,9 +26,10 @@ pub const LOCAL_INDEXES: Range<u32> = PG_COUNT_MAX..u32::MAX / TREE_GROUPS * TRE
 pub const BAND_BYTES_MIN: u64 = BAND_GROUPS as u64 * CHUNK_BYTES;
 
 /// The two kinds of layout, as users choose them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LayoutKind {
     /// Spread over all disks of the pool.
+    #[default]
     Striped,
     /// Kept on the host of its user.
     Local,
@@ -40,7 +41,12 @@ impl LayoutKind {
 
     /// That of a volume.
     pub fn of(volume: &Volume) -> Self {
-        if volume.first_group.is_some() { Self::Local } else { Self::Striped }
+        if volume.is_local() { Self::Local } else { Self::Striped }
+    }
+
+    /// True for the layout that older releases know.
+    pub fn is_striped(&self) -> bool {
+        *self == Self::Striped
     }
 
     /// The word for it.
@@ -51,6 +57,13 @@ impl LayoutKind {
     /// What a word means.
     pub fn from_word(word: &str) -> Option<Self> {
         [Self::Striped, Self::Local].into_iter().find(|kind| kind.word() == word)
+    }
+}
+
+impl Volume {
+    /// True if its tree has groups of its own.
+    pub fn is_local(&self) -> bool {
+        self.first_group.is_some()
     }
 }
 

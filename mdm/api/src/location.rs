@@ -31,7 +31,7 @@ pub enum Distance {
 impl Location {
     /// True if the client with this map is to report its location: only local volumes need it.
     pub fn is_needed(map: &ClusterMap) -> bool {
-        map.volumes().any(|volume| volume.first_group.is_some())
+        map.volumes().any(|volume| volume.is_local())
     }
 
     /// True if both are known to be one host.

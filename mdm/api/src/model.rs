@@ -239,6 +239,9 @@ pub struct StoragePool {
     /// Set until its first volume if nobody has chosen its copies. `copies` and `min_isr` are then what it would get now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undecided: Option<Undecided>,
+    /// The layout of new volumes for which none is chosen.
+    #[serde(default, skip_serializing_if = "crate::layout::LayoutKind::is_striped")]
+    pub layout: crate::layout::LayoutKind,
     /// Set from its first local tree on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalTrees>,
@@ -603,7 +606,7 @@ impl Volume {
 
     /// True if erasure coding applies to its data. Local groups have no rows.
     pub fn may_be_coded(&self) -> bool {
-        !self.extra.stays_mirrored && self.first_group.is_none()
+        !self.extra.stays_mirrored && !self.is_local()
     }
 
     /// True if its pool reserves space for it now.

@@ -78,9 +78,10 @@ impl AdminCommand {
             Self::AddSdc { .. } => ("add_sdc", Administrator),
             Self::RenameSdc { .. } => ("rename_sdc", Configure),
             Self::RemoveSdc { .. } => ("remove_sdc", Administrator),
-            Self::AddVolume { .. } | Self::AddThickVolume { .. } | Self::AddLocalVolume { .. } => {
-                ("add_volume", Configure)
-            }
+            Self::AddVolume { .. }
+            | Self::AddThickVolume { .. }
+            | Self::AddStripedVolume { .. }
+            | Self::AddLocalVolume { .. } => ("add_volume", Configure),
             Self::SetThick { .. } => ("set_volume_provisioning", Configure),
             Self::LabelVolume { .. } => ("label_volume", Configure),
             Self::RenameVolume { .. } => ("rename_volume", Configure),

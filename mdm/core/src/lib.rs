@@ -59,7 +59,7 @@ pub mod jobs {
 
 /// How far local volumes have followed their users.
 pub mod local {
-    pub use crate::planning::reconcile::local::{localities, locality};
+    pub use crate::planning::reconcile::local::localities;
 }
 
 /// NVMe targets and hosts.

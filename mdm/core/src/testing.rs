@@ -337,7 +337,15 @@ impl World {
 
 pub(crate) fn local_volume(name: &str, size_bytes: u64, near: Option<&str>) -> AdminCommand {
     let (name, near, labels) = (name.to_owned(), near.map(Into::into), BTreeMap::new());
-    AdminCommand::AddLocalVolume { name, storage_pool: None, size_bytes, labels, near, band_bytes_max: None }
+    AdminCommand::AddLocalVolume {
+        name,
+        storage_pool: None,
+        size_bytes,
+        labels,
+        near,
+        band_bytes_max: None,
+        or_striped: false,
+    }
 }
 
 pub(crate) fn id(number: u64) -> mdm_api::command::ObjectRef {

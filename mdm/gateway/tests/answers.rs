@@ -129,6 +129,7 @@ fn view() -> SystemView {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        layout: Default::default(),
         local: None,
         extra: Default::default(),
     };

@@ -9,10 +9,7 @@ use crate::rows::Row;
 
 /// All named stores.
 pub fn rows(view: &SystemView) -> Vec<Row> {
-    let client = |id: &SdcId| {
-        let found = view.sdcs.iter().find(|client| client.sdc.id == *id);
-        json!(found.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| id.to_string()))
-    };
+    let client = |id: &SdcId| json!(crate::rows::name_of_client(view, *id));
     let row = |store: &StoreView| {
         let Row(mut fields) = checked(&store.name, &store.check);
         let policies = view.policies.iter().filter(|own| own.policy.settings.store.as_ref() == Some(&store.name));

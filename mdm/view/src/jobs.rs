@@ -24,6 +24,7 @@ pub fn jobs(view: &SystemView) -> Vec<Row> {
             ("kind", json!(job.kind.word())),
             ("volume", json!(job.volume_name)),
             ("target", json!(job.target)),
+            ("layout", json!(job.layout.map(|layout| layout.word()))),
             ("state", json!(job.state.word())),
             ("done_percent", json!(job.done_percent())),
             ("detail", json!(Some(&job.detail).filter(|detail| !detail.is_empty()))),

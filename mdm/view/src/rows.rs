@@ -268,6 +268,7 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("full_in_s", p.full_in_s.map_or(Value::Null, |s| json!(s))),
             ("can_heal", json!(can_heal(p))),
             ("rebuild", json!(rebuild_speed(&p.pool))),
+            ("layout", json!(p.pool.layout.word())),
             ("media", json!(p.pool.media.word())),
             ("discard", json!(!p.pool.discard_off)),
             ("compared_s", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.ended_s))),
@@ -428,11 +429,13 @@ pub fn places(view: &SystemView, places: &[Place]) -> Vec<Row> {
 
 /// How far a volume has followed its user, in sentences. `None` if it is striped.
 pub fn locality(view: &SystemView, volume: &Volume) -> Option<String> {
-    let name_of = |id: SdcId| {
-        let client = view.sdcs.iter().find(|client| client.sdc.id == id);
-        client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| id.to_string())
-    };
-    Some(view.locality(volume)?.in_words(name_of))
+    Some(view.locality(volume)?.in_words(|id| name_of_client(view, id)))
+}
+
+/// The name of a client, or else its id.
+pub(crate) fn name_of_client(view: &SystemView, id: SdcId) -> String {
+    let client = view.sdcs.iter().find(|client| client.sdc.id == id);
+    client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| id.to_string())
 }
 
 /// What disks read and write at present.

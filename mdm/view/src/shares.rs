@@ -14,10 +14,7 @@ pub(crate) fn rows(view: &SystemView) -> Vec<Row> {
 fn row(view: &SystemView, volume: &Volume) -> Option<Row> {
     let share = volume.share()?;
     let observed = view.share(volume.id)?;
-    let name = |id: &SdcId| {
-        let client = view.sdcs.iter().find(|client| client.sdc.id == *id);
-        client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| id.to_string())
-    };
+    let name = |id: &SdcId| crate::rows::name_of_client(view, *id);
     Some(Row(vec![
         ("id", json!(volume.id.to_string())),
         ("name", json!(volume.name)),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use pve_core::goals::Need;
 use pve_core::{Cluster, Name, Prefix};
 
 /// The storage plugin for Proxmox VE. Proxmox runs it; use `pvesm` to manage volumes.
@@ -138,6 +139,27 @@ impl Call {
         TimeLimits { total: self.total_time(), client, managers }
     }
 
+    /// What it needs of its disk, if a job for a template could prevent that.
+    pub fn need(&self) -> Option<Need> {
+        match self {
+            Self::Activate { name, snapshot: None } | Self::Export { name, snapshot: None } => {
+                Some(Need::Mapping(name.clone()))
+            }
+            Self::Activate { name, .. }
+            | Self::Export { name, .. }
+            | Self::Resize { name, .. }
+            | Self::Snapshot { name, .. }
+            | Self::DeleteSnapshot { name, .. }
+            | Self::CheckRollback { name, .. }
+            | Self::Rollback { name, .. }
+            | Self::Template { name }
+            | Self::Rename { name, .. }
+            | Self::Clone { name, snapshot: Some(_), .. }
+            | Self::Free { name } => Some(Need::Calm(name.clone())),
+            _ => None,
+        }
+    }
+
     fn total_time(&self) -> Duration {
         Duration::from_millis(match self {
             // Proxmox asks every storage in turn, every 10 s.
@@ -149,6 +171,8 @@ impl Call {
             // guest, so the facts about the cluster stay true for this long.
             Self::Activate { .. } => 45_000,
             Self::AwaitSystem => 300_000,
+            // It may first wait for the move of its template.
+            Self::Clone { .. } => 35_000,
             // Proxmox aborts a call under its storage lock after 60 s.
             _ => 20_000,
         })

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pve_core::goals::{self, Activate, Allocate, Deactivate, Sweep, TakeSnapshot};
+use pve_core::goals::{self, Activate, Allocate, Deactivate, MakeClone, Sweep, TakeSnapshot};
 use pve_core::{Facts, Name, Target, device_path};
 
 use crate::args::{Call, Options};
@@ -22,9 +22,7 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
     if let Call::Path { name, snapshot: None } = &call {
         return Ok(device_path(&options.prefix.volume(name)));
     }
-    // The password of a new storage must be tried, whatever session this node has.
-    let keeps_session = !matches!(call, Call::Check { .. });
-    let mut runner = Runner::start(options, call.time_limits(), keeps_session).await?;
+    let mut runner = Runner::start(options, &call).await?;
     let runner = &mut runner;
     match call {
         Call::LetGo { volume } => runner.reach(Deactivate(Target::Volume(volume))).await,
@@ -60,11 +58,17 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
             runner.reach(|facts: &Facts<'_>| goals::rollback(facts, &name, &snapshot)).await?;
             keep_attached(runner, name.to_string()).await
         }
-        Call::Template { name } => rename(runner, &name, name.guest(), Some(&name.as_template())).await,
+        Call::Template { name } => {
+            let template = name.as_template();
+            let answer = rename(runner, &name, name.guest(), Some(&template)).await?;
+            if let Err(error) = runner.reach(|facts: &Facts<'_>| goals::stripe(facts, &template)).await {
+                warn(&format!("volume '{template}' is made striped later: {error:#}"));
+            }
+            Ok(answer)
+        }
         Call::Rename { name, guest, target } => rename(runner, &name, guest, target.as_ref()).await,
         Call::Clone { name, guest, snapshot } => {
-            let source = Target::new(name, snapshot);
-            let name = runner.reach(|facts: &Facts<'_>| goals::clone(facts, &source, guest)).await?;
+            let name = runner.reach(MakeClone::new(Target::new(name, snapshot), guest)).await?;
             keep_attached(runner, name).await
         }
         Call::Free { name } => {

@@ -12,11 +12,12 @@ use mdm_api::ids::{SystemId, VolumeId};
 use mdm_client::ClientError;
 use plugin_volumes::host::Host;
 use plugin_volumes::system::{System, left};
+use pve_core::goals::Need;
 use pve_core::{Cluster, Facts, Goal, Step, Storage, explain_busy_device};
 use sdc_api::{LocalStatus, LocalSystem};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::args::{Options, TimeLimits};
+use crate::args::{Call, Options, TimeLimits};
 use crate::client::{self, Client};
 use crate::lock::Lock;
 use crate::{lvm, nodes, warn};
@@ -87,10 +88,12 @@ pub struct Runner {
     limits: TimeLimits,
     until: Instant,
     close_timeout: Duration,
+    need: Option<Need>,
 }
 
 impl Runner {
-    pub async fn start(options: Options, limits: TimeLimits, keeps_session: bool) -> anyhow::Result<Self> {
+    pub async fn start(options: Options, call: &Call) -> anyhow::Result<Self> {
+        let limits = call.time_limits();
         let until = Instant::now() + limits.total;
         let Options { storage: storage_id, password_file, user, pool, prefix, key, keep_attached, cluster } = options;
         let client = Client::find()?;
@@ -103,7 +106,8 @@ impl Runner {
         daemon::files::make_private(RUN_DIRECTORY.as_ref())
             .with_context(|| format!("cannot create {RUN_DIRECTORY}"))?;
         let mut system = System::new(&client.ca_pem()?, member.mdms.clone(), user.clone(), password)?;
-        if keeps_session {
+        // The password of a new storage must be tried, whatever session this node has.
+        if !matches!(call, Call::Check { .. }) {
             let name = format!("{}-{}.session", member.system, user.replace('/', "%"));
             system = system.with_session_file(Path::new(RUN_DIRECTORY).join(name));
         }
@@ -119,6 +123,7 @@ impl Runner {
             limits,
             until,
             close_timeout: CLOSE_TIMEOUT,
+            need: call.need(),
         })
     }
 
@@ -187,7 +192,8 @@ impl Runner {
             locked: &attempt.locks.keys().copied().collect(),
             now_s: SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs(),
         };
-        let step = goal.next(&facts).map_err(anyhow::Error::msg)?;
+        let clearing = self.need.as_ref().and_then(|need| need.clear_the_way(&facts));
+        let step = clearing.map_or_else(|| goal.next(&facts), Ok).map_err(anyhow::Error::msg)?;
         self.carry_out(step, &view, attempt).await
     }
 
@@ -199,10 +205,10 @@ impl Runner {
             Step::Finish(command, answer) => return self.change(command, Some(answer), attempt).await,
             Step::Detach(volume) => return self.detach(volume, view, attempt).await,
             Step::Warn(text) => warn(&text),
-            Step::Try(command) => {
-                if let Err(error) = self.system.change(command, left(self.until)).await {
-                    warn(&explain(error));
-                }
+            Step::Try(command) => self.try_change(command).await,
+            Step::Offer(command, answer) => {
+                self.try_change(command).await;
+                return Ok(Progress::Reached(answer));
             }
             Step::Lock(volume) => {
                 let path = Path::new(RUN_DIRECTORY).join(format!("{volume}.lock"));
@@ -234,6 +240,12 @@ impl Runner {
             }
         }
         Ok(Progress::Made)
+    }
+
+    async fn try_change(&self, command: AdminCommand) {
+        if let Err(error) = self.system.change(command, left(self.until)).await {
+            warn(&explain(error));
+        }
     }
 
     /// `answer`: of the goal, if this command reaches it.

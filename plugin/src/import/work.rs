@@ -177,7 +177,7 @@ impl<'a> Import<'a> {
         let view = self.target.system.view(TIMEOUT).await?;
         let defaults =
             Defaults { pool: config.default_pool.clone(), protection_domain: config.default_protection_domain.clone() };
-        space::require(&view, placement::choose(&view, &given, &defaults)?, survey.bytes)?;
+        space::require(&view, placement::choose(&view, &given, &defaults)?.id, survey.bytes)?;
         let mut options = self.record.options.clone();
         options.remove("read-only");
         options.insert("size".to_owned(), format!("{}MiB", bytes.div_ceil(1 << 20)));

@@ -57,7 +57,12 @@ const KNOWN: &[Known] = &[
     known("from-snapshot", Kind::Name, None, "snapshot to clone"),
     known("copies", Kind::Copies, None, "2 or 3: selects a pool with this many copies"),
     known("thick", Kind::Provisioning, None, "true: reserve the whole size, so that writes never wait for space"),
-    known("layout", Kind::Layout, None, "striped, or local: its data is kept on the host that uses it"),
+    known(
+        "layout",
+        Kind::Layout,
+        None,
+        "striped, or local: its data is kept on the host that uses it; default: that of the pool",
+    ),
     known("fstype", Kind::FileSystem, None, "ext4 or xfs"),
     known("mkfs-opts", Kind::MakeArguments, Some(""), "extra arguments for mkfs, such as '-m 0'"),
     known("mount-opts", Kind::MountOptions, Some(""), "mount options such as noatime,nodiratime"),
@@ -320,9 +325,10 @@ impl Given {
         self.get("thick").map(|flag| flag == "true")
     }
 
-    /// The layout, if that is said.
+    /// The layout, unless it is left to the pool. A volume that many hosts are to use has no home.
     pub fn layout(&self) -> Option<LayoutKind> {
-        self.get("layout").and_then(LayoutKind::from_word)
+        let is_for_many = ["read-only", "shared"].into_iter().any(|name| self.get(name) == Some("true"));
+        self.get("layout").and_then(LayoutKind::from_word).or(is_for_many.then_some(LayoutKind::Striped))
     }
 
     pub fn is_share(&self) -> bool {
@@ -449,6 +455,9 @@ mod tests {
     fn a_layout_is_no_label_and_a_local_one_cannot_be_thick() {
         let local = given(&[("layout", "Local")]).expect("right");
         assert_eq!((local.layout(), local.kept().count()), (Some(LayoutKind::Local), 0));
+        let layout = |options| given(options).expect("right").layout();
+        assert_eq!((layout(&[]), layout(&[("shared", "yes")])), (None, Some(LayoutKind::Striped)));
+        assert_eq!(layout(&[("read-only", "yes"), ("layout", "local")]), Some(LayoutKind::Local));
         assert!(given(&[("layout", "near")]).is_err());
         assert!(given(&[("layout", "local"), ("thick", "true")]).is_err());
     }

@@ -28,6 +28,7 @@ fn local(name: &str, size_bytes: u64, near: Option<&str>, band_bytes_max: Option
         labels: Default::default(),
         near,
         band_bytes_max,
+        or_striped: false,
     }
 }
 

@@ -25,6 +25,12 @@ fn a_stack_keeps_its_rows_through_restarts_a_lost_host_and_an_upgrade() {
 }
 
 #[test]
+#[ignore = "long: waits minutes for the data of a container"]
+fn a_container_reads_without_the_network_also_after_it_has_moved() {
+    run("tests/installer/local-reads", &[]);
+}
+
+#[test]
 #[ignore = "long: two systems with Docker"]
 fn fresh_hosts_of_debian_12_and_13_install_a_release_and_upgrade_all_at_once() {
     run("tests/installer/debians", &["trixie", "bookworm"]);

@@ -1,4 +1,4 @@
-# A QEMU guest writes numbered blocks while it migrates 20 times. Five further migrations are cancelled.
+# A QEMU guest writes numbered blocks while it migrates 20 times. Five further migrations are cancelled. Its data follows it.
 
 use 5.036;
 
@@ -87,8 +87,14 @@ my sub migrate ($source, $node, $is_cancelled) {
     return $target;
 }
 
+my sub await_data ($vm, $states) {
+    my $has_state = sub { scli('volume', 'show', volume_of($disk))->{local_state} =~ $states };
+    return wait_until("the data follows to $vm->{node}", $has_state, 400);
+}
+
 my $vm = start_vm('pve1');
 await_writes($vm);
+await_data($vm, qr/^(moving|local)$/);
 for my $round (1 .. 25) {
     my $is_cancelled = $round % 5 == 3;
     $vm = migrate($vm, 'pve' . (substr($vm->{node}, -1) % 3 + 1), $is_cancelled);
@@ -98,6 +104,8 @@ for my $round (1 .. 25) {
     qmp($vm, 'block_resize', 'node-name' => 'disk', size => 0 + call($vm->{node} => 'volume_resize', $disk, 320 * MIB, 1));
     wait_until('the guest sees the new size', sub { (progress($vm))[1] == 320 * MIB });
 }
+await_data($vm, qr/^local$/);
+await_writes($vm);
 stop_vm($vm);
 
 my ($newest, $size) = progress($vm);

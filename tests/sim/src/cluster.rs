@@ -20,7 +20,7 @@ use crate::host::operator::Operator;
 use crate::host::sdc::SdcHost;
 use crate::host::sds::{SdsHost, Slot};
 use crate::host::volume::Volume;
-use crate::layouts::striped_volume;
+use crate::layouts::{local_by_default, striped_volume};
 use crate::net::NodeId;
 use crate::plan::{Fault, Plan};
 use crate::world::World;
@@ -136,6 +136,7 @@ pub fn build(world: &mut World) -> Result<(), String> {
             discard: None,
             compress: None,
             pack_after_s: None,
+            layout: None,
             accepts_no_spare: false,
         };
         command(world, set)?;
@@ -179,6 +180,9 @@ pub fn build(world: &mut World) -> Result<(), String> {
             let sdc = clients[(first + client) % clients.len()];
             map(world, id, place as u8, sdc)?;
         }
+    }
+    if plan.layouts.has_local_default() {
+        command(world, local_by_default(pools(&plan)[0]))?;
     }
     let is_planned = |pool: &mdm_api::model::StoragePool| {
         (pool.copies, pool.min_isr, pool.undecided) == (plan.copies, plan.min_isr, None)

@@ -86,6 +86,9 @@ pub struct UpArguments {
     /// Give each node a network namespace of its own (as root), so that `cut` works.
     #[arg(long)]
     isolate: bool,
+    /// Run sdc1 and sdt1 on the host of sds1, and so on, so that they reach its disks without the network.
+    #[arg(long, requires = "isolate")]
+    share_hosts: bool,
 }
 
 impl UpArguments {
@@ -273,12 +276,16 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
         let home = directory.join(&name);
         std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
         // A replicator stays in this machine's network, which reaches both systems.
-        let (namespace, ip) = match saved.network.as_ref().filter(|_| role != Role::Replicator) {
-            Some(network) => {
+        let shares_host = arguments.share_hosts && matches!(role, Role::Sdc | Role::Sdt);
+        let host =
+            saved.nodes.iter().filter(|node| shares_host && node.role == Role::Sds).nth(counts[role as usize] - 1);
+        let (namespace, ip) = match (host, saved.network.as_ref().filter(|_| role != Role::Replicator)) {
+            (Some(server), _) => (server.namespace.clone(), server.ip.clone()),
+            (None, Some(network)) => {
                 let (namespace, ip) = network::add_node(network, index + 1)?;
                 (Some(namespace), Some(ip))
             }
-            None => (None, None),
+            (None, None) => (None, None),
         };
         let mut address = |fixed: u16| match &ip {
             Some(ip) => Ok::<_, anyhow::Error>(format!("{ip}:{fixed}")),
@@ -382,6 +389,7 @@ fn bring_up(state: &mut State, arguments: &UpArguments, copies: u8) -> anyhow::R
             discard,
             compress: None,
             pack_after_s: None,
+            layout: None,
             accepts_no_spare: false,
         })?;
     }

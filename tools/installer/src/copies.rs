@@ -60,7 +60,7 @@ pub fn of_pools(hosts: &[Host]) -> anyhow::Result<BTreeMap<Pool<'_>, Copies>> {
     Ok(units.into_iter().map(|(pool, units)| copies(pool, units.len())).collect())
 }
 
-/// The plan's line for each pool. `known`: the pools that the system has.
+/// The plan's lines for each pool. `known`: the pools that the system has.
 pub fn planned(hosts: &[Host], known: &[Value]) -> anyhow::Result<Vec<String>> {
     let codings = plan::codings(hosts.iter().map(|host| &host.node)).map_err(anyhow::Error::msg)?;
     let mut lines = Vec::new();
@@ -92,6 +92,7 @@ pub fn planned(hosts: &[Host], known: &[Value]) -> anyhow::Result<Vec<String>> {
             check(name, copies, wanted, is_auto)?;
         }
         lines.push(line);
+        lines.extend(known.is_none().then(|| crate::layout::planned(hosts, [domain, name])));
     }
     Ok(lines)
 }

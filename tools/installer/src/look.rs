@@ -42,6 +42,8 @@ pub struct Facts {
     /// True if a Docker Engine is installed.
     pub has_engine: bool,
     pub has_firewalld: bool,
+    /// True if the kernel calls one of its disks in the table rotational.
+    pub has_hard_disks: bool,
     /// True if `ashlar-dev` has a system on it.
     pub has_trial: bool,
     /// Disks with a data server's super block, or that one has erased, where the host is a member.
@@ -96,10 +98,10 @@ pub fn is_blank(ssh: &Ssh, node: &Node, path: &str) -> anyhow::Result<bool> {
     // A disk that cannot be read must not pass for one without data.
     let script =
         format!("member=\nhead -c 1 {path} >/dev/null 2>&1 || echo unreadable\n{}", check_disks(&[path.to_owned()]));
-    Ok(ssh.run(node, &script)?.trim().is_empty())
+    Ok(ssh.run(node, &script)?.lines().all(|line| line == "rotational"))
 }
 
-/// A script that says which disks are not blank. Both ends of a blank disk are zeros. It reads the shell variable `member`.
+/// A script that says which disks are not blank, or are rotational. Both ends of a blank disk are zeros. It reads the shell variable `member`.
 fn check_disks(devices: &[String]) -> String {
     let devices = devices.join(" ");
     format!(
@@ -109,6 +111,7 @@ fn check_disks(devices: &[String]) -> String {
             real=$(readlink -f $device)
             case \"$seen \" in *\" $real \"*) echo problem $real is listed twice, also as $device; continue ;; esac
             seen=\"$seen $real\"
+            [ \"$(lsblk -ndro ROTA $real 2>/dev/null)\" != 1 ] || echo rotational
             {FIND_END}
             empty=\"device=$device end=$end; wipefs --all \\$device; {}\"
             if {IS_ASHLAR}; then
@@ -161,6 +164,7 @@ fn facts(node: &Node, said: &str, now_s: u64) -> Facts {
             }
             "trial" => facts.has_trial = true,
             "firewalld" => facts.has_firewalld = true,
+            "rotational" => facts.has_hard_disks = true,
             "ipv6" => facts.has_ipv6 = true,
             "used" => facts.used.push(value.to_owned()),
             "processors" => facts.processors = value.parse().unwrap_or_default(),

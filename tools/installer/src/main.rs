@@ -9,6 +9,7 @@ mod docker;
 mod erase;
 mod firewall;
 mod install;
+mod layout;
 mod look;
 mod packaging;
 mod parallel;

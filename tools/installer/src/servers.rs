@@ -113,8 +113,9 @@ impl<'a> Install<'a> {
                 self.scli(&format!("protection-domain add --name {domain}"))?;
             }
             if self.find("storage-pool", &server.pool, domain)?.is_none() {
-                let copies = copies[&[&**domain, &*server.pool]].option();
-                self.scli(&format!("storage-pool add --name {} {more}{copies}", server.pool))?;
+                let pool = [&**domain, &*server.pool];
+                let (copies, layout) = (copies[&pool].option(), crate::layout::option(self.hosts, pool));
+                self.scli(&format!("storage-pool add --name {} {more}{copies}{layout}", server.pool))?;
             }
             let is_missing = |one: &&DataServer| known.iter().all(|sds| sds["name"] != *one.name);
             if let Some(set) = fault_set.filter(|_| own.iter().any(|one| is_missing(&one))) {

@@ -17,6 +17,7 @@ use mdm_api::command::{
     AdminCommand, CommandAnswer, ObjectRef, PoolRoom, Query, QueryAnswer, StoragePoolView, SystemView,
 };
 use mdm_api::ids::{SdsId, VolumeId};
+use mdm_api::layout::LayoutKind;
 use mdm_api::limits::REHEARSAL_MS;
 use mdm_api::model::{AccessMode, Sds, StoragePool};
 use mdm_api::placement::CHUNK_BYTES;
@@ -145,6 +146,8 @@ async fn add_volume(session: &Session, pool: &StoragePool, chunks: u64) -> anyho
         size_bytes: chunks * CHUNK_BYTES,
         labels: [(LABEL.to_owned(), "yes".to_owned())].into(),
     };
+    // The rehearsal needs a chunk in each group of the pool.
+    let add = add.with_layout_in(pool, Some(LayoutKind::Striped));
     let CommandAnswer::Volume { id, .. } = ask::command(session, add).await? else { bail!("unexpected answer") };
     Ok((id, claim(id)?.context("another command is using the test volume")?))
 }

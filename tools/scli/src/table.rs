@@ -33,7 +33,17 @@ fn layout(command: &str) -> Option<Layout> {
         "fault-set list" => named(&["protection_domain", "sds"], &[]),
         "storage-pool list" => named(
             &["data_capacity_bytes", "data_free_bytes", "saved_bytes", "can_heal"],
-            &["scheme", "coded_bytes", "thick_bytes", "copies", "rebuild", "full_in_s", "protection_domain", "media"],
+            &[
+                "scheme",
+                "coded_bytes",
+                "thick_bytes",
+                "copies",
+                "rebuild",
+                "full_in_s",
+                "protection_domain",
+                "media",
+                "layout",
+            ],
         ),
         "sds list" => {
             named(&["connected", "maintenance", "version"], &["addresses", "devices", "fault_set", "protection_domain"])

@@ -31,11 +31,12 @@ impl AdminCommand {
             // Volumes.
             Self::AddVolume { name, storage_pool, size_bytes, labels }
             | Self::AddThickVolume { name, storage_pool, size_bytes, labels }
+            | Self::AddStripedVolume { name, storage_pool, size_bytes, labels }
             | Self::AddLocalVolume { name, storage_pool, size_bytes, labels, .. } => {
                 let kind = if matches!(self, Self::AddThickVolume { .. }) {
                     thick()
                 } else if matches!(self, Self::AddLocalVolume { .. }) {
-                    of(LocalVolumes).servers(LocalVolumes, "local volumes")
+                    local()
                 } else {
                     of(First)
                 };
@@ -82,7 +83,7 @@ impl AdminCommand {
                 Footprint { keeps_content: keep.is_some(), adds_metadata: keep.is_some(), ..restore }
             }
             Self::StartJob { order, .. } => of_job(order),
-            Self::CancelJob { .. } => of(Jobs),
+            Self::CancelJob { .. } => of(Jobs).for_projects(),
             Self::AllowJobs { sdc, .. } => of(Jobs).client(sdc),
             Self::AddPolicy { name, settings, volumes, .. } => {
                 let is_basic = !settings.verifies && settings.calendar == Default::default();
@@ -95,6 +96,9 @@ impl AdminCommand {
             Self::ChangePolicy { change, .. } => of_policy(change),
 
             // Storage pools.
+            Self::AddStoragePoolOfMedia { name, layout: LayoutKind::Local, .. } => {
+                local().names([name]).adds_metadata()
+            }
             Self::AddStoragePool { name, copies: DECIDE_LATER, .. }
             | Self::AddStoragePoolOfMedia { name, copies: DECIDE_LATER, .. } => {
                 of(UndecidedCopies).names([name]).adds_metadata()
@@ -102,6 +106,7 @@ impl AdminCommand {
             Self::AddStoragePool { name, .. } => of(First).names([name]).adds_metadata(),
             Self::AddStoragePoolOfMedia { name, .. } => of(Hardware).names([name]).adds_metadata(),
             Self::SetStoragePool { .. } => of(PoolCopies),
+            Self::ConfigureStoragePool { layout: Some(LayoutKind::Local), .. } => local(),
             Self::ConfigureStoragePool { compress: Some(Compress::Cold), .. } | Self::EstimateCompression { .. } => {
                 of(Compression)
             }
@@ -192,6 +197,10 @@ impl AdminCommand {
     }
 }
 
+fn local<'a>() -> Footprint<'a> {
+    Footprint::of(Feature::LocalVolumes).servers(Feature::LocalVolumes, "local volumes")
+}
+
 fn thick<'a>() -> Footprint<'a> {
     let thick = Footprint::of(Feature::ThickVolumes);
     Footprint { adds_reservation: true, ..thick }
@@ -207,9 +216,10 @@ fn of_job(order: &JobOrder) -> Footprint<'_> {
             feature: Feature::LocalVolumes,
             server_feature: (*layout == LayoutKind::Local).then_some((Feature::LocalVolumes, "local volumes")),
             new_volume: storage_pool.as_ref().map(Some),
+            is_for_projects: storage_pool.is_none(),
             ..job.uses(Use::Move, [volume]).adds_metadata()
         },
-        JobOrder::Flatten { volume } => job.uses(Use::Flatten, [volume]).adds_metadata(),
+        JobOrder::Flatten { volume } => job.uses(Use::Flatten, [volume]).adds_metadata().for_projects(),
         // A backup must stay possible when the metadata is full. Its snapshot replaces that of the last one.
         JobOrder::Backup { volume, store, .. } => job.uses(Use::Backup, [volume]).texts("store", [store]),
         // Its labels were stored before, so any value is allowed.

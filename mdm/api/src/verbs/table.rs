@@ -339,6 +339,7 @@ pub(super) const VERBS: &[Verb] = &[
                 "Number of placement groups, a power of two; cannot be changed later. Default 1024",
             ),
             MEDIA,
+            optional("layout", Kind::Choice(LayoutKind::WORDS), "The default layout of its volumes; default striped"),
         ],
         ADMINISTRATOR,
         &[E::NameInUse, E::ProtectionDomainNotFound, E::InvalidArgument],
@@ -348,7 +349,8 @@ pub(super) const VERBS: &[Verb] = &[
             let (name, protection_domain) = (v.text("name"), v.object_opt("protection-domain"));
             let (min_isr, pg_count) = (narrow(v, "min-in-sync")?, narrow(v, "placement-groups")?);
             let media = Media::from_word(&v.text(MEDIA.name)).unwrap_or_default();
-            change(Admin::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media })
+            let layout = LayoutKind::from_word(&v.text("layout")).unwrap_or_default();
+            change(Admin::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media, layout })
         },
     ),
     list("storage-pool", "List the storage pools"),
@@ -365,7 +367,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "storage-pool",
         "set",
-        "Change the copies, the rebuild speed, compression, erasure coding or the settings for disks; the pool can stay in use",
+        "Change the copies, the rebuild speed, the default layout, compression, erasure coding or the settings for disks; the pool can stay in use",
         &[
             target("storage-pool", "The pool"),
             optional("copies", Kind::Number { min: 2, max: 3 }, "Copies of every block: 2 or 3"),
@@ -378,6 +380,11 @@ pub(super) const VERBS: &[Verb] = &[
                 "rebuild",
                 Kind::Choice(RebuildSpeed::WORDS),
                 "Rebuild speed. gentle: client I/O has priority; fast: it does not; paused: for 24 hours, rebuild only data that has a single copy",
+            ),
+            optional(
+                "layout",
+                Kind::Choice(LayoutKind::WORDS),
+                "The default layout of new volumes; existing ones keep theirs",
             ),
             optional("media", Kind::Choice(Media::WORDS), "The kind of its disks"),
             optional(
@@ -409,7 +416,8 @@ pub(super) const VERBS: &[Verb] = &[
             let compress = Compress::from_word(&v.text("compress"));
             let pack_after_s = v.text_opt("pack-after").map(|text| parse_span(&text)).transpose()?;
             let is_configured = media.is_some() || discard.is_some() || compress.is_some() || pack_after_s.is_some();
-            let is_set = is_configured || copies > 0 || min_isr > 0 || rebuild.is_some();
+            let layout = LayoutKind::from_word(&v.text("layout"));
+            let is_set = is_configured || copies > 0 || min_isr > 0 || rebuild.is_some() || layout.is_some();
             if let Some(command) = pool_coding::command(v, is_set)? {
                 return change(command);
             }
@@ -417,7 +425,7 @@ pub(super) const VERBS: &[Verb] = &[
                 return Err(CommandError::new(
                     E::InvalidArgument,
                     "Nothing to change",
-                    "give --copies, --min-in-sync, --rebuild, --media, --discard, --compress, --pack-after, --erasure-coding or --code-after",
+                    "give --copies, --min-in-sync, --rebuild, --layout, --media, --discard, --compress, --pack-after, --erasure-coding or --code-after",
                 ));
             }
             let storage_pool = v.object("storage-pool");
@@ -430,6 +438,7 @@ pub(super) const VERBS: &[Verb] = &[
                 discard,
                 compress,
                 pack_after_s,
+                layout,
                 accepts_no_spare: v.flag(pool_coding::ACCEPT_NO_SPARE.name),
             })
         },
@@ -787,7 +796,7 @@ pub(super) const VERBS: &[Verb] = &[
                 optional(
                     "layout",
                     Kind::Choice(LayoutKind::WORDS),
-                    "striped, the default: spread over all disks; local: kept on the host that uses it",
+                    "striped: spread over all disks; local: kept on the host that uses it. Default: that of the pool",
                 ),
             ],
             CONFIGURE,

@@ -35,6 +35,7 @@ fn view(state: &State, runners: &Runners, job: &Job) -> JobView {
     match &job.details {
         Details::Move(moving) => {
             (view.target, view.volume_count) = (moving.pool_name.clone(), moving.part_count);
+            view.layout = moving.layout;
             view.vtree = Some(moving.vtree);
         }
         Details::Backup(backup) => {

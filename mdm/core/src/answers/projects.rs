@@ -37,7 +37,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
     extra.shares = kept(view.extra.shares, |one| is_own(&one.volume));
     extra.snapshot_gains = view.extra.snapshot_gains.into_iter().filter(|(snapshot, _)| is_own(snapshot)).collect();
     extra.trash = view.extra.trash.map(|trash| kept(trash, |one| one.project.as_deref() == Some(project)));
-    let own_trees = state.volumes().values().filter(|own| own.first_group.is_some() && is_own(&own.id));
+    let own_trees = state.volumes().values().filter(|own| own.is_local() && is_own(&own.id));
     let own_trees = std::collections::BTreeSet::from_iter(own_trees.map(|volume| volume.vtree));
     extra.localities = kept(view.extra.localities, |one| own_trees.contains(&one.vtree));
     extra.local_groups = view.extra.local_groups;

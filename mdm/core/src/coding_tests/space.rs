@@ -263,6 +263,7 @@ fn a_third_copy_takes_the_spare_server_only_on_request() {
         discard: None,
         compress: None,
         pack_after_s: None,
+        layout: None,
         accepts_no_spare,
     };
     let error = order(&mut live, three(false)).unwrap_err();

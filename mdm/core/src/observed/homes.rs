@@ -27,6 +27,8 @@ const WAIT_MS_PER_GIB: u64 = 60_000;
 const WAIT_MS_MAX: u64 = 30 * 60_000;
 /// The shortest wait of a tree that has had another home. A new volume need not wait so long.
 const NEXT_HOME_WAIT_MS_MIN: u64 = 2 * 60_000;
+/// Clones that are used on different hosts for so long are worth an alert.
+const APART_MS_MAX: u64 = 60 * 60_000;
 
 /// The host to which a tree's data is to move.
 #[derive(Clone, Debug)]
@@ -68,9 +70,16 @@ pub(crate) struct Tree {
     last: Option<Home>,
     /// Why it has no home at present.
     homeless: Option<LocalState>,
+    /// For how long different volumes of it have been used on different hosts.
+    apart_ms: u64,
 }
 
 impl Tree {
+    /// True if its clones seem to stay on different hosts. Only one of these can have the data.
+    pub(crate) fn is_torn(&self) -> bool {
+        self.apart_ms >= APART_MS_MAX && self.homeless != Some(LocalState::Unused)
+    }
+
     /// Its home, or why it has none.
     pub(crate) fn home(&self) -> Result<&Home, LocalState> {
         self.last.as_ref().filter(|_| self.homeless.is_none()).ok_or(self.homeless.unwrap_or(LocalState::Unused))
@@ -106,7 +115,7 @@ impl Homes {
             return;
         }
         for (id, times) in &report.times {
-            let is_local = state.volumes().get(id).is_some_and(|volume| volume.first_group.is_some());
+            let is_local = state.volumes().get(id).is_some_and(|volume| volume.is_local());
             if is_local && state.mappings().contains_key(&(*id, sdc)) {
                 let count = times.reads.requests.saturating_add(times.writes.requests);
                 self.requests.entry((*id, sdc)).or_default().push_back((now, count));
@@ -145,7 +154,14 @@ impl Homes {
         self.trees.values_mut().for_each(|tree| tree.homeless = Some(LocalState::Unused));
         for (first, (volume, users)) in users(state) {
             let found = self.find(&users).map(|(sdc, location)| (sdc, location.clone()));
-            let tree = self.trees.entry(first).or_insert(Tree { vtree: volume.vtree, last: None, homeless: None });
+            let are_apart = self.are_apart(&users);
+            let tree = self.trees.entry(first).or_insert(Tree {
+                vtree: volume.vtree,
+                last: None,
+                homeless: None,
+                apart_ms: 0,
+            });
+            tree.apart_ms = if are_apart { tree.apart_ms + passed_ms } else { 0 };
             tree.homeless = found.as_ref().err().copied();
             let Ok((sdc, location)) = found else { continue };
             let mut home = match tree.last.take() {
@@ -170,6 +186,14 @@ impl Homes {
             !reports.is_empty()
         });
         self.trees.retain(|first, _| state.pgs().contains_key(first));
+    }
+
+    /// True if these are users of several volumes, and of several hosts with data servers.
+    fn are_apart(&self, users: &[(VolumeId, SdcId)]) -> bool {
+        let located = users.iter().filter_map(|(volume, sdc)| Some((volume, &self.locations.get(sdc)?.1)));
+        let mut located = located.filter(|(_, location)| !location.servers.is_empty());
+        let Some((first, host)) = located.next() else { return false };
+        located.clone().any(|(volume, _)| volume != first) && located.any(|(_, other)| !other.is_shared_with(host))
     }
 
     /// The host of all these users, or the one that has sent three quarters of their requests.

@@ -7,6 +7,8 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
+use mdm_api::layout::LayoutKind;
+use mdm_api::model::StoragePool;
 use mdm_api::release::DaemonVersion;
 
 use crate::replicated::state::State;
@@ -55,8 +57,9 @@ impl Versions {
             let message = "This system has erasure coding, which this data server does not know";
             return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.5.0 or later"));
         }
-        if self.lacks(server, Feature::LocalVolumes) && state.pools.values().any(|pool| pool.local.is_some()) {
-            let message = "This system has had local volumes, which this data server does not know";
+        let is_local = |pool: &StoragePool| pool.local.is_some() || pool.layout == LayoutKind::Local;
+        if self.lacks(server, Feature::LocalVolumes) && state.pools.values().any(is_local) {
+            let message = "This system uses local volumes, which this data server does not know";
             return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.6.0 or later"));
         }
         Ok(())
@@ -64,10 +67,15 @@ impl Versions {
 
     /// Refuses a client or a target that would look for the chunks of a volume in the wrong groups.
     pub fn admit_user(&self, state: &State, daemon: PeerRole, volume: VolumeId) -> Result<(), CommandError> {
-        let local = state.volumes.get(&volume).filter(|volume| volume.first_group.is_some());
+        let local = state.volumes.get(&volume).filter(|volume| volume.is_local());
         let Some(volume) = local.filter(|_| self.lacks(daemon, Feature::LocalVolumes)) else { return Ok(()) };
         let message = format!("Volume '{}' is local, and this host runs a release without local volumes", volume.name);
         Err(CommandError::new(ErrorCode::WrongState, message, "upgrade the host to 0.6.0 or later"))
+    }
+
+    /// True if any daemon of the system is known to run a release without the feature.
+    pub(crate) fn any_lacks(&self, state: &State, feature: Feature) -> bool {
+        self.of.iter().any(|(daemon, version)| is_in(state, *daemon) && feature.is_missing_in(version))
     }
 
     /// True if the daemon is known to run a release without the feature.

@@ -28,6 +28,7 @@ fn compression_and_thick_volumes_are_read_and_written_as_they_were_released() {
             discard: None,
             compress: Some(Compress::Cold),
             pack_after_s: Some(60),
+            layout: None,
             accepts_no_spare: false,
         },
     ] {

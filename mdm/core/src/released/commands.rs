@@ -122,6 +122,7 @@ pub(super) fn admin() -> Vec<Admin> {
             min_isr: 1,
             pg_count: 64,
             media: Media::Hdd,
+            layout: Default::default(),
         },
         Admin::ConfigureStoragePool {
             storage_pool: name("slow"),
@@ -132,6 +133,7 @@ pub(super) fn admin() -> Vec<Admin> {
             discard: Some(false),
             compress: None,
             pack_after_s: None,
+            layout: None,
             accepts_no_spare: false,
         },
         Admin::AddSdsWithRoles {

@@ -135,7 +135,15 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
 pub(super) fn state() -> State {
     let [source, copy, target] = [11, 12, 13].map(|id| Some(VolumeId(id)));
     let (parts, work) = (vec![Part { volume: VOLUME, is_live: true, source, copy, target }], VolumeId(14));
-    let moving = Move { is_flatten: true, pool_name: text("fast"), vtree: VtreeId(15), work, parts, part_count: 1 };
+    let moving = Move {
+        is_flatten: true,
+        layout: None,
+        pool_name: text("fast"),
+        vtree: VtreeId(15),
+        work,
+        parts,
+        part_count: 1,
+    };
     let backup = Backup {
         store: text("nas"),
         keep: Some(3),

@@ -29,6 +29,7 @@ fn local_volumes_are_read_and_written_as_they_were_released() {
         labels: [(text("key"), text("value"))].into(),
         near: Some("sds1".into()),
         band_bytes_max: Some(4 << 20),
+        or_striped: false,
     };
     let (proposer, kind) = (DeviceId(6), PgChangeKind::RemoveIsr(DeviceId(7)));
     let change = PgChange { pg: FIRST, epoch: Epoch(2), proposer, incarnation: ProcessIncarnation(3), kind };
@@ -46,6 +47,7 @@ fn local_volumes_are_read_and_written_as_they_were_released() {
     golden.check("ViewExtra", &ViewExtra { localities, local_groups: [(FIRST.pool, 4)].into(), ..Default::default() });
     let local = Some(LocalTrees { band_bytes: 64 << 30, next_first: 65_792 });
     golden.check("StoragePool", &StoragePool { local, ..records::pool() });
+    golden.check("LocalByDefault", &StoragePool { layout: LayoutKind::Local, ..records::pool() });
     golden.check("Volume", &Volume { first_group: Some(FIRST.index), ..records::volume() });
     golden.check("System", &System { takes_batches: true, ..records::system() });
     golden.check("DeviceReport", &DeviceReport { local_bytes: 9, ..Default::default() });

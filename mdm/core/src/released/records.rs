@@ -71,6 +71,7 @@ pub(super) fn pool() -> StoragePool {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        layout: Default::default(),
         local: None,
         extra: Default::default(),
     }

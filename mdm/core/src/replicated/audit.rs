@@ -210,12 +210,14 @@ impl Subject<'_> {
                 discard,
                 compress,
                 pack_after_s,
+                layout,
                 ..
             } => {
                 let changes = [
                     (*copies > 0).then(|| format!("{copies} copies")),
                     (*min_isr > 0).then(|| format!("{min_isr} in sync")),
                     rebuild.map(|speed| format!("rebuild {}", speed.word())),
+                    layout.map(|layout| format!("layout {}", layout.word())),
                     media.map(|media| format!("media {}", media.word())),
                     discard.map(|is_on| format!("discard {}", if is_on { "on" } else { "off" })),
                     compress.map(|compress| format!("compress {}", compress.word())),
@@ -273,13 +275,15 @@ impl Subject<'_> {
             Admin::AddThickVolume { name, size_bytes, .. } => {
                 (vec![object("volume", 0, name)], format!("{size_bytes} bytes, thick"))
             }
-            Admin::AddLocalVolume { name, size_bytes, .. } => {
+            Admin::AddLocalVolume { name, size_bytes, or_striped: false, .. } => {
                 (vec![object("volume", 0, name)], format!("{size_bytes} bytes, local"))
             }
             Admin::SetThick { volume, is_thick } => {
                 (vec![self.volume(volume)], if *is_thick { "thick" } else { "thin" }.to_owned())
             }
-            Admin::AddVolume { name, size_bytes, .. } => {
+            Admin::AddVolume { name, size_bytes, .. }
+            | Admin::AddStripedVolume { name, size_bytes, .. }
+            | Admin::AddLocalVolume { name, size_bytes, .. } => {
                 (vec![object("volume", 0, name)], format!("{size_bytes} bytes"))
             }
             Admin::LabelVolume { volume, key, value }

@@ -68,6 +68,7 @@ impl Controller {
         if let Ok(
             AdminCommand::AddVolume { size_bytes, labels, .. }
             | AdminCommand::AddThickVolume { size_bytes, labels, .. }
+            | AdminCommand::AddStripedVolume { size_bytes, labels, .. }
             | AdminCommand::AddLocalVolume { size_bytes, labels, .. },
         ) = plan.command(view, self.defaults)
             && let Some(spec) = plan.spec(&labels)

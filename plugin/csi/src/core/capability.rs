@@ -52,6 +52,11 @@ impl Access {
         self.mode == Mode::MultiNodeMultiWriter && self.purpose != Purpose::Block
     }
 
+    /// True if several nodes may have it at once.
+    pub fn is_for_many_nodes(&self) -> bool {
+        matches!(self.mode, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)
+    }
+
     /// True if nobody writes.
     pub fn is_read_only(&self) -> bool {
         matches!(self.mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly)

@@ -47,6 +47,8 @@ pub struct Plan {
     filesystem: Option<FileSystem>,
     /// The mount flags; none if it is only used as a raw block device.
     mount_flags: Option<String>,
+    /// `None`: that of the pool.
+    layout: Option<LayoutKind>,
     claim: Option<(String, String)>,
 }
 
@@ -76,13 +78,16 @@ impl Plan {
                 return Err(Status::invalid_argument("the content source must be either a snapshot or a volume"));
             }
         };
+        // A share has one owner at a time. Other volumes for many nodes have no home.
+        let is_for_many = !is_share && accesses.iter().any(Access::is_for_many_nodes);
+        let layout = given.layout().or(is_for_many.then_some(LayoutKind::Striped));
         let mount_flags = accesses.into_iter().find_map(|access| match access.purpose {
             Purpose::Block => None,
             Purpose::FileSystem { options, .. } => Some(options),
         });
         let (range, claim) =
             (Range::of(request.capacity_range.as_ref())?, parameters::claim(&request.parameters, "pvc"));
-        Ok(Self { name: request.name.clone(), given, range, source, filesystem, mount_flags, claim })
+        Ok(Self { name: request.name.clone(), given, range, source, filesystem, mount_flags, layout, claim })
     }
 
     /// The command that creates the volume.
@@ -113,7 +118,8 @@ impl Plan {
 
     fn blank(&self, view: &SystemView, name: String, defaults: Defaults) -> Result<AdminCommand, Status> {
         let pool = placement::choose(view, &self.given, &placement::Defaults::default()).map_err(of_option)?;
-        if let Some(full) = view.storage_pools.iter().find(|view| view.pool.id == pool && view.free_for_data() == 0) {
+        if let Some(full) = view.storage_pools.iter().find(|view| view.pool.id == pool.id && view.free_for_data() == 0)
+        {
             let name = &full.pool.name;
             return Err(Status::resource_exhausted(format!(
                 "storage pool '{name}' has no free space: add disks, or remove volumes"
@@ -129,9 +135,9 @@ impl Plan {
         }
         labels.extend(self.claim.clone());
         labels.extend(place_of(&self.given).map(|place| (PLACE_LABEL.to_owned(), place)));
-        Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool)), size_bytes, labels }
+        Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool.id)), size_bytes, labels }
             .thick_if(self.is_thick())
-            .with_layout(self.given.layout()))
+            .with_layout_in(pool, self.layout))
     }
 
     /// True if the volume must be thick. A clone becomes so after it was created.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use mdm_api::coding::{CodingChoice, CodingCommand};
 use mdm_api::command::AdminCommand;
 use mdm_api::copies::DECIDE_LATER;
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::Transport;
 
 use super::facts::{Daemon, Node, System};
@@ -38,6 +39,16 @@ impl Planner<'_> {
             (0, _) => DECIDE_LATER,
             (copies, _) => copies,
         }
+    }
+
+    /// Local, if every node that uses volumes gives solid-state disks, and nothing is to be encoded.
+    fn new_pool_layout(&self) -> LayoutKind {
+        let is_coded = self.facts.settings.erasure_coding.scheme.is_some_and(|choice| choice != CodingChoice::Off);
+        let gains = |node: &&Node| {
+            let has_hard_disks = self.current_survey(node).is_some_and(|survey| survey.has_hard_disks);
+            !has_hard_disks && (self.can_take(node, Role::Server) || !self.can_take(node, Role::Client))
+        };
+        if !is_coded && self.own_nodes().iter().all(gains) { LayoutKind::Local } else { LayoutKind::Striped }
     }
 
     /// The fault set of the node's servers. Two servers on one node get one as soon as another node can hold a copy.
@@ -81,12 +92,14 @@ impl Planner<'_> {
         let Some(pool) = &system.pool else {
             let (name, protection_domain) = (POOL.to_owned(), Some(reference(domain)));
             let (copies, pg_count) = (self.new_pool_copies(), settings.placement_groups);
-            return self.command(AdminCommand::AddStoragePool {
+            return self.command(AdminCommand::AddStoragePoolOfMedia {
                 name,
                 protection_domain,
                 copies,
                 min_isr: 0,
                 pg_count,
+                media: Default::default(),
+                layout: self.new_pool_layout(),
             });
         };
         for node in self.own_nodes() {

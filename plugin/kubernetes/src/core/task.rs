@@ -64,6 +64,8 @@ pub struct Survey {
     pub warnings: Vec<String>,
     /// The blank disks that the settings name.
     pub disks: Vec<String>,
+    /// The kernel calls one of them rotational.
+    pub has_hard_disks: bool,
     /// The servers that should get a device file, with its size.
     pub files: BTreeMap<Role, u64>,
 }

@@ -44,6 +44,7 @@ pub(super) fn survey(wishes: &Wishes, place: &Place) -> anyhow::Result<String> {
         survey.authority_pem = Some(fs::read_to_string(Role::Manager.directory() + "/authority.pem")?);
     }
     let lacks_space = find_space(wishes, &mut survey)?;
+    survey.has_hard_disks = survey.disks.iter().any(|disk| is_rotational(disk));
     let lacks_kernel = check_kernel(&mut survey);
     for role in Role::ALL.into_iter().filter(|role| !survey.identities.contains_key(role)) {
         let console = (role == Role::Manager && wishes.console_port != 0).then_some(&wishes.console_port);
@@ -57,6 +58,14 @@ pub(super) fn survey(wishes: &Wishes, place: &Place) -> anyhow::Result<String> {
         survey.obstacles.extend(why.map(|why| (role, why)));
     }
     Ok(shorten(survey)?)
+}
+
+/// A disk that has gone meanwhile is not added either.
+fn is_rotational(disk: &str) -> bool {
+    let flag = |disk: PathBuf| {
+        fs::read_to_string(Path::new("/sys/block").join(disk.file_name()?).join("queue/rotational")).ok()
+    };
+    fs::canonicalize(disk).ok().and_then(flag).is_some_and(|flag| flag.trim() == "1")
 }
 
 fn is_free(ip: &str, port: u16) -> bool {

@@ -227,6 +227,19 @@ fn three_nodes_get_three_copies_before_any_has_joined_unless_the_values_choose_t
 }
 
 #[test]
+fn a_new_pool_is_local_unless_it_is_coded_or_a_node_has_no_disk() {
+    for (scheme, has_diskless, layout) in [("off", false, "local"), ("2+1", false, "striped"), ("off", true, "striped")]
+    {
+        let mut world = World::new(1, 4);
+        world.facts.settings.erasure_coding.scheme = Some(scheme.parse().unwrap());
+        let last = world.hosts.values_mut().last().unwrap();
+        last.obstacles.extend(has_diskless.then(|| (Role::Server, "it has no blank disk".to_owned())));
+        world.settle();
+        assert_eq!(world.layout.map(|layout| layout.word()), Some(layout), "{scheme}, {has_diskless}");
+    }
+}
+
+#[test]
 fn the_two_servers_of_a_single_node_share_a_fault_set_once_there_is_another_node() {
     let mut world = World::new(1, 1);
     world.settle();

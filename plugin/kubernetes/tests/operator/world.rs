@@ -42,6 +42,7 @@ pub struct World {
     pub fenced: BTreeSet<String>,
     /// The copies with which the pool was created.
     pub copies: Option<u8>,
+    pub layout: Option<mdm_api::layout::LayoutKind>,
     /// The transport with which the domain was created.
     pub transport: Option<mdm_api::model::Transport>,
     tasks: BTreeMap<String, Task>,
@@ -65,6 +66,7 @@ impl World {
             workloads: Vec::new(),
             fenced: BTreeSet::new(),
             copies: None,
+            layout: None,
             transport: None,
             tasks: BTreeMap::new(),
             next_id: 0,
@@ -298,7 +300,9 @@ impl World {
             AdminCommand::AddProtectionDomainWith { transport, .. } => {
                 (system.domain, self.transport) = (Some(new_id), Some(transport));
             }
-            AdminCommand::AddStoragePool { copies, .. } => (system.pool, self.copies) = (Some(new_id), Some(copies)),
+            AdminCommand::AddStoragePoolOfMedia { copies, layout, .. } => {
+                (system.pool, self.copies, self.layout) = (Some(new_id), Some(copies), Some(layout));
+            }
             AdminCommand::Coding(CodingCommand::Set { choice, code_after_s, .. }) => {
                 let servers = system.daemons.iter().filter(|daemon| !daemon.devices.is_empty()).count();
                 system.scheme = match choice {

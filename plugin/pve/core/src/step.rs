@@ -17,6 +17,8 @@ pub enum Step {
     Finish(AdminCommand, String),
     /// Send a command whose failure is only worth a warning.
     Try(AdminCommand),
+    /// The same, and the goal is then reached, with this answer.
+    Offer(AdminCommand, String),
     /// Keep other calls on this node away from the volume's device and mapping, until the goal is reached.
     Lock(VolumeId),
     /// Publish the id of this node's data client, and check that LVM ignores the devices of volumes.

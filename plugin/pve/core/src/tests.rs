@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use mdm_api::command::{AdminCommand, SystemView};
-use mdm_api::ids::{JobId, SdcId, VolumeId};
+use mdm_api::ids::{JobId, SdcId, VolumeId, VtreeId};
+use mdm_api::job::{JobKind, JobOrder, JobState, JobView};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{Mapping, Volume};
 use serde_json::json;
 
-use crate::goals::{self, Activate, Allocate, Deactivate, Sweep};
+use crate::goals::{self, Activate, Allocate, Deactivate, MakeClone, Need, Sweep};
 use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target, explain_busy_device};
 
 const HERE: SdcId = SdcId(1);
@@ -208,6 +210,61 @@ fn a_busy_device_without_a_user_is_explained_by_waiting_writes() {
     assert!(nobody.starts_with("no process has /dev/loop3 open") && nobody.contains("full pool"), "{nobody}");
     let guest = "/dev/loop3 is in use by process 7 (kvm): stop them first";
     assert_eq!(explain_busy_device(&format!("{guest}: unmount it first")), guest);
+}
+
+/// The disk is a local template that nobody has mapped, in a pool with space.
+fn with_template() -> World {
+    let mut world = World::new();
+    let pool = json!({
+        "pool": { "id": 4, "name": "pool1", "protection_domain": 1, "copies": 2, "min_isr": 1, "pg_count": 1, "placement_version": 1 },
+        "capacity_bytes": 1_u64 << 40, "free_bytes": 1_u64 << 40, "provisioned_bytes": 0,
+    });
+    world.view.storage_pools.push(serde_json::from_value(pool).unwrap());
+    world.view.volumes = vec![Volume { first_group: Some(65_536), ..volume(DISK.0, "pve.base-100-disk-0") }];
+    world.view.mappings.clear();
+    world
+}
+
+fn job_of(volume: VolumeId, kind: JobKind, layout: Option<LayoutKind>) -> JobView {
+    let mut job = JobView::default();
+    (job.id, job.volume, job.kind, job.layout, job.vtree) = (JobId(3), volume, kind, layout, Some(VtreeId(1)));
+    job
+}
+
+#[test]
+fn a_clone_waits_for_the_move_of_its_template_and_then_cancels_it() {
+    let mut world = with_template();
+    world.view.jobs.push(job_of(DISK, JobKind::Move, Some(LayoutKind::Striped)));
+    let World { view, storage, cluster, locked } = &world;
+    let mut clone = MakeClone::new(Target::Disk(name("base-100-disk-0")), 101);
+    let mut at = |now_s| clone.next(&Facts { view, storage, cluster, sdc: HERE, devices: &[], locked, now_s });
+    assert_eq!([at(1), at(MakeClone::WAIT_S)].map(summary), ["wait", "wait"]);
+    assert!(matches!(at(1 + MakeClone::WAIT_S), Ok(Step::Change(AdminCommand::CancelJob { .. }))));
+}
+
+#[test]
+fn early_clones_are_flattened_before_their_template_is_moved_and_these_jobs_give_way() {
+    let mut world = with_template();
+    let started = |world: &World| match world.ask(goals::status).unwrap() {
+        Step::Offer(AdminCommand::StartJob { order, .. }, _) => Some(order),
+        _ => None,
+    };
+    assert!(matches!(started(&world), Some(JobOrder::Convert { layout: LayoutKind::Striped, .. })));
+    let origin = json!({ "volume": DISK, "is_clone": true, "is_read_only": false, "taken": 1, "root": DISK });
+    let (origin, id) = (serde_json::from_value(origin).unwrap(), VolumeId(8));
+    world.view.volumes.push(Volume { first_group: Some(65_536), origin, ..volume(id.0, "pve.vm-101-disk-0") });
+    assert_eq!(started(&world), Some(JobOrder::Flatten { volume: crate::facts::reference(id) }));
+    world.view.jobs.push(job_of(id, JobKind::Flatten, None));
+    assert_eq!(started(&world), None);
+    let cancels = |world: &World, need: fn(Name) -> Need| {
+        let clear = |facts: &Facts<'_>| need(name("vm-101-disk-0")).clear_the_way(facts).ok_or_else(String::new);
+        world.ask(clear).is_ok()
+    };
+    assert_eq!([cancels(&world, Need::Calm), cancels(&world, Need::Mapping)], [true, false]);
+    world.view.mappings.push(Mapping { volume: id, ..mapping(THERE) });
+    assert!(cancels(&world, Need::Mapping), "a migration");
+    (world.view.jobs[0].state, world.view.jobs[0].ended_s) = (JobState::Cancelled, Some(1));
+    assert_eq!(started(&world), None, "the call that has cancelled it goes first");
 }
 
 #[test]

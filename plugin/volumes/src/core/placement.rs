@@ -1,7 +1,6 @@
 //! The choice of a pool for a new volume.
 
 use mdm_api::command::{StoragePoolView, SystemView};
-use mdm_api::ids::StoragePoolId;
 use mdm_api::model::StoragePool;
 
 use super::options::{BadOption, Given};
@@ -53,7 +52,7 @@ pub fn matches(view: &SystemView, pool: &StoragePool, given: &Given) -> bool {
 
 /// The pool for a new volume: what the options leave, narrowed by the defaults where that leaves something, then the one
 /// with the most room.
-pub fn choose(view: &SystemView, given: &Given, defaults: &Defaults) -> Result<StoragePoolId, BadOption> {
+pub fn choose<'a>(view: &'a SystemView, given: &Given, defaults: &Defaults) -> Result<&'a StoragePool, BadOption> {
     let fitting: Vec<&StoragePoolView> =
         view.storage_pools.iter().filter(|pool| matches(view, &pool.pool, given)).collect();
     if fitting.is_empty() {
@@ -65,8 +64,8 @@ pub fn choose(view: &SystemView, given: &Given, defaults: &Defaults) -> Result<S
         .filter(|pool| defaults.pool_is(&pool.pool) && defaults.domain_is(view, &pool.pool))
         .collect();
     let candidates = if preferred.is_empty() { fitting } else { preferred };
-    let best = candidates.iter().max_by_key(|pool| (pool.free_for_data(), std::cmp::Reverse(pool.pool.id)));
-    best.map(|pool| pool.pool.id).ok_or_else(|| BadOption(nothing_fits(view, given)))
+    let best = candidates.into_iter().max_by_key(|pool| (pool.free_for_data(), std::cmp::Reverse(pool.pool.id)));
+    best.map(|pool| &pool.pool).ok_or_else(|| BadOption(nothing_fits(view, given)))
 }
 
 fn nothing_fits(view: &SystemView, given: &Given) -> String {

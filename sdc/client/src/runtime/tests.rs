@@ -196,6 +196,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         discard_off: false,
         compression: Default::default(),
         undecided: None,
+        layout: Default::default(),
         local: None,
         extra: Default::default(),
     })];

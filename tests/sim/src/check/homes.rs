@@ -35,7 +35,7 @@ impl World {
 
     /// The local volumes, and what the leader says of them.
     pub(crate) fn localities(&self) -> Vec<(Volume, Locality)> {
-        let has_local = self.state().is_some_and(|state| state.volumes().values().any(|own| own.first_group.is_some()));
+        let has_local = self.state().is_some_and(|state| state.volumes().values().any(|own| own.is_local()));
         let Some(view) = has_local.then(|| self.view()).flatten() else { return Vec::new() };
         view.volumes.iter().filter_map(|volume| Some((volume.clone(), view.locality(volume)?))).collect()
     }

@@ -16,7 +16,7 @@ pub(super) struct LocalGroups(BTreeMap<PgId, VtreeId>);
 impl LocalGroups {
     pub(super) fn check(&mut self, state: &State, marks: &mut Marks) -> Result<(), String> {
         let mut living = BTreeSet::new();
-        for volume in state.volumes().values().filter(|volume| volume.first_group.is_some()) {
+        for volume in state.volumes().values().filter(|volume| volume.is_local()) {
             let layout = Layout::of(&state.storage_pools()[&volume.pool], volume);
             let layout = layout.ok_or_else(|| format!("I66: {} has no layout", volume.name))?;
             if let Some(pg) = layout.groups(volume.size_bytes).find(|pg| state.pg(*pg).is_none()) {

@@ -16,6 +16,7 @@ pub fn compress_command(compress: Compress) -> AdminCommand {
         discard: None,
         compress: Some(compress),
         pack_after_s: Some(1),
+        layout: None,
         accepts_no_spare: false,
     }
 }

@@ -78,6 +78,7 @@ pub fn copies_command(copies: u8, min_isr: u8) -> AdminCommand {
         discard,
         compress,
         pack_after_s,
+        layout: None,
         accepts_no_spare,
     }
 }

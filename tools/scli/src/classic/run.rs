@@ -401,6 +401,7 @@ mod tests {
                 discard_off: false,
                 compression: Default::default(),
                 undecided: None,
+                layout: Default::default(),
                 local: None,
                 extra: Default::default(),
             },

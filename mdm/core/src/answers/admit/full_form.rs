@@ -3,6 +3,7 @@
 use mdm_api::address::AddressRole;
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::health::Media;
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::Transport;
 use mdm_api::policy::{PolicyChange, PolicyUpdate};
 
@@ -13,7 +14,8 @@ pub(super) fn of(command: Admin) -> Admin {
             Admin::AddProtectionDomainWith { name, transport: Transport::OF_NEW_DOMAINS }
         }
         Admin::AddStoragePool { name, protection_domain, copies, min_isr, pg_count } => {
-            Admin::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media: Media::Ssd }
+            let (media, layout) = (Media::Ssd, LayoutKind::Striped);
+            Admin::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media, layout }
         }
         Admin::SetStoragePool { storage_pool, copies, min_isr, rebuild } => {
             let (media, discard, compress, pack_after_s) = (None, None, None, None);
@@ -26,6 +28,7 @@ pub(super) fn of(command: Admin) -> Admin {
                 discard,
                 compress,
                 pack_after_s,
+                layout: None,
                 accepts_no_spare: false,
             }
         }

@@ -78,6 +78,17 @@ impl Pool<'_> {
     }
 }
 
+/// Checks the groups of a pool's next local tree.
+pub(super) fn check_local_tree(
+    state: &State,
+    observed: &Observed,
+    pool: &StoragePool,
+    band_bytes_max: Option<u64>,
+    size_bytes: u64,
+) -> Result<(), CommandError> {
+    Pool { state, observed, pool }.check_added(state.new_tree_groups(pool, band_bytes_max, size_bytes).unwrap_or(0))
+}
+
 /// Checks the first volume of a pool, the groups of local volumes, more copies, and the removal of devices.
 pub(super) fn check_command(
     state: &State,
@@ -95,14 +106,14 @@ pub(super) fn check_command(
     if let Admin::AddLocalVolume { storage_pool, size_bytes, band_bytes_max, .. } = command
         && let Ok(pool) = state.find_pool_or_only(storage_pool.as_ref(), |_| true)
     {
-        own(pool).check_added(state.new_tree_groups(pool, *band_bytes_max, *size_bytes).unwrap_or(0))?;
+        check_local_tree(state, observed, pool, *band_bytes_max, *size_bytes)?;
     }
     if let Admin::StartJob { order: JobOrder::Convert { volume, storage_pool, layout: LayoutKind::Local }, .. } =
         command
         && let Ok(pool) = state.target_pool(volume, storage_pool.as_ref()).map(|pool| &state.pools[&pool])
         && let Some(volume) = state.find_volume(volume).ok().filter(|volume| state.move_of(volume.id).is_none())
     {
-        own(pool).check_added(state.new_tree_groups(pool, None, volume.size_bytes).unwrap_or(0))?;
+        check_local_tree(state, observed, pool, None, volume.size_bytes)?;
     }
     if let Admin::ResizeVolume { volume, size_bytes } = command
         && let Ok(volume) = state.find_volume(volume)

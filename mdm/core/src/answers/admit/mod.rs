@@ -28,6 +28,7 @@ use crate::{Observed, State};
 mod full_form;
 mod jobs;
 mod journals;
+mod layouts;
 mod removal;
 pub(crate) mod restores;
 mod texts;
@@ -186,7 +187,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         let to = state.find_device(&device).ok().map(|found| possible_growth(state, observed, found)).transpose()?;
         return Ok(Admin::GrowDevice { device, to });
     }
-    let command = removal::keep_spare(state, command)?;
+    let command = layouts::decide(state, observed, removal::keep_spare(state, command)?)?;
     let footprint = command.footprint();
     check_server_feature(state, observed, &footprint)?;
     if let Some(Ok(sdc)) = footprint.client.map(|sdc| state.find_sdc(sdc)) {

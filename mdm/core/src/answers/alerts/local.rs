@@ -1,6 +1,10 @@
-//! Alerts about the space of local volumes.
+//! Alerts about local volumes.
+
+use std::collections::BTreeSet;
 
 use mdm_api::command::{Alert, Severity};
+use mdm_api::ids::PgId;
+use mdm_api::model::Volume;
 use mdm_api::text::size;
 
 use super::alert;
@@ -17,7 +21,7 @@ const POOL_PERCENT: u64 = 80;
 const LARGE_PART: u64 = 4;
 
 pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> impl Iterator<Item = Alert> {
-    full_device(facts, own).into_iter().chain(large_group(facts, own))
+    full_device(facts, own).into_iter().chain(large_group(facts, own)).chain(clones_apart(facts, own))
 }
 
 fn full_device(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Alert> {
@@ -52,4 +56,19 @@ fn large_group(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Alert> {
     let remedy = "remove snapshots of these volumes, make their clones independent (`scli volume flatten`), or add larger devices";
     let object = format!("storage pool {}", own.pool.name);
     (!volumes.is_empty()).then(|| alert(Severity::Warning, "local_group_large", object, message, remedy))
+}
+
+fn clones_apart(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Alert> {
+    let trees = facts.view.observed.homes.trees().range(PgId::local(own.pool.id));
+    let torn = BTreeSet::from_iter(trees.filter(|(_, tree)| tree.is_torn()).map(|(_, tree)| tree.vtree));
+    torn.first()?;
+    let is_clone = |volume: &&Volume| volume.origin.is_some_and(|origin| origin.is_clone) && !volume.is_removed();
+    let clones = facts.state.volumes().values().filter(is_clone).filter(|volume| torn.contains(&volume.vtree));
+    let clones = named(clones.map(|volume| &volume.name));
+    let message = format!(
+        "The local clones {clones} share their disks with volumes that are used on other hosts, so some of them read over the network"
+    );
+    let remedy = "give each clone its own data with `scli volume flatten`";
+    let object = format!("storage pool {}", own.pool.name);
+    (!clones.is_empty()).then(|| alert(Severity::Warning, "local_clones_apart", object, message, remedy))
 }

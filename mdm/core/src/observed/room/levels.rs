@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::model::StoragePool;
 use mdm_api::space::{UNIT_BYTES, Use};
@@ -118,8 +119,9 @@ impl Levels {
         self.all.get(&device).map_or(0, Level::limit).max(self.mean + ABOVE_MEAN)
     }
 
-    /// True if a copy of so many bytes may follow its user to a device. That needs space to spare, and a place in the budget.
-    pub(crate) fn is_spacious(&self, device: DeviceId, bytes: u64) -> bool {
+    /// True if a copy of a group of so many bytes may follow its user to a device. That needs space to spare, and a place in the budget.
+    pub(crate) fn is_spacious(&self, device: DeviceId, group: &PgConfig, bytes: u64) -> bool {
+        let bytes = group.isr.iter().map(|member| self.weight_on(*member, bytes)).max().unwrap_or(bytes);
         self.all.get(&device).is_some_and(|level| {
             level.fill_with(bytes).saturating_add(FOLLOWING_GAP) <= level.limit()
                 && level.groups < level.groups_max

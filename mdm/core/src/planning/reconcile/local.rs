@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
-use mdm_api::location::Distance;
 use mdm_api::model::{RebuildSpeed, StoragePool};
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::timing::Timing;
@@ -190,10 +189,9 @@ impl<'a> Planner<'a> {
     }
 
     fn is_at_home(&self, record: &PgRecord, device: DeviceId) -> bool {
-        match self.observed.homes.of_group(record.config.pg) {
-            Some(home) => home.distance(self.state, device) == Distance::SameHost,
-            None => record.config.primary == Some(device),
-        }
+        let (homes, pg) = (&self.observed.homes, record.config.pg);
+        homes.is_at_home(self.state, pg, device)
+            || homes.of_group(pg).is_none() && record.config.primary == Some(device)
     }
 
     fn calm_moves_max(&self, pg: PgId) -> usize {

@@ -258,7 +258,8 @@ impl<'a> View<'a> {
             if pg.is_local() {
                 let levels = space.levels()?;
                 let is_home = |device| {
-                    observed.homes.is_at_home(state, pg, device) && levels.is_spacious(device, space.bytes_of(pg))
+                    observed.homes.is_at_home(state, pg, device)
+                        && levels.is_spacious(device, &record.config, space.bytes_of(pg))
                 };
                 return levels
                     .emptiest(&taken, |device| is_home(device) && may(device))

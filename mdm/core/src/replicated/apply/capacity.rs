@@ -57,7 +57,7 @@ impl State {
         if volume.is_thick == is_thick {
             return object(id.0);
         }
-        if is_thick && volume.first_group.is_some() {
+        if is_thick && volume.is_local() {
             let message = format!("Volume '{}' is local, and only striped volumes can be thick", volume.name);
             return refuse(ErrorCode::WrongState, message, "convert it first with `scli volume move --layout striped`");
         }

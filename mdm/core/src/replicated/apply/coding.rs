@@ -3,6 +3,7 @@
 use mdm_api::coding::{CODE_AFTER_S_MAX, CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::layout::LayoutKind;
 use mdm_api::map::MapKey;
 use mdm_api::model::StoragePool;
 
@@ -27,6 +28,8 @@ impl State {
             coding.data_shards = scheme.map_or(0, |scheme| <(u8, u8)>::from(scheme).0);
             if let Some(scheme) = scheme {
                 self.fix_copies_at(id, <(u8, u8)>::from(scheme).1 + 1);
+                // Local volumes are not encoded.
+                self.set_default_layout(storage_pool, Some(LayoutKind::Striped))?;
             }
         }
         let is_used = had_coding || coding != Default::default();

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use mdm_api::epoch::Revision;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, SdsId, StoragePoolId, VolumeId, VtreeId};
-use mdm_api::layout::{BAND_BYTES_MIN, BAND_GROUPS, LOCAL_INDEXES, Layout, TREE_GROUPS};
+use mdm_api::layout::{BAND_BYTES_MIN, BAND_GROUPS, LOCAL_INDEXES, Layout, LayoutKind, TREE_GROUPS};
 use mdm_api::map::MapKey;
 use mdm_api::model::{LocalTrees, StoragePool, Volume};
 use mdm_api::recollection::RESCUE_REVISIONS;
 
 use super::refuse;
+use super::volume::NewVolume;
 use crate::replicated::limits::{LOCAL_COPIES_MAX, LOCAL_GROUPS_MAX, PGS_MAX};
 use crate::replicated::placement::{mix, slots_in};
 use crate::replicated::state::{Appointment, PgRecord, State};
@@ -30,6 +31,18 @@ pub(super) struct LocalOrder {
     /// The server that is to lead its groups.
     pub(super) near: Option<SdsId>,
     pub(super) band_bytes_max: Option<u64>,
+    /// Beyond the pool's budget, the tree is striped.
+    pub(super) or_striped: bool,
+}
+
+impl NewVolume {
+    /// In this layout, as far as the pool's budget allows.
+    pub(super) fn preferring(layout: LayoutKind) -> Self {
+        match layout {
+            LayoutKind::Striped => Self::Thin,
+            LayoutKind::Local => Self::Local(LocalOrder { or_striped: true, ..LocalOrder::default() }),
+        }
+    }
 }
 
 impl State {
@@ -57,6 +70,11 @@ impl State {
         Some(layout.groups(size_bytes).len())
     }
 
+    /// What a volume is for which nobody chooses a layout.
+    pub(super) fn default_kind(&self, pool: StoragePoolId) -> NewVolume {
+        NewVolume::preferring(self.pools.get(&pool).map(|pool| pool.layout).unwrap_or_default())
+    }
+
     /// Refuses a local tree that is beyond the pool's budget.
     pub(super) fn check_local_tree(
         &self,
@@ -81,7 +99,7 @@ impl State {
 
     /// The groups that a volume lacks for this size.
     pub(crate) fn missing_groups(&self, volume: &Volume, size_bytes: u64) -> Vec<PgId> {
-        let layout = self.layout(volume).filter(|_| volume.first_group.is_some());
+        let layout = self.layout(volume).filter(|_| volume.is_local());
         layout
             .into_iter()
             .flat_map(|layout| layout.groups(size_bytes))

@@ -65,7 +65,6 @@ mod tests;
 use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::health::Media;
 use mdm_api::model::Transport;
 use mdm_api::roles::Actor;
 
@@ -211,10 +210,10 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RenameFaultSet { fault_set, name } => state.rename_fault_set(fault_set, name),
         A::RemoveFaultSet { fault_set } => state.remove_fault_set(fault_set),
         A::AddStoragePool { name, protection_domain, copies, min_isr, pg_count } => {
-            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, Media::Ssd)
+            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, Default::default())
         }
-        A::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media } => {
-            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, *media)
+        A::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media, layout } => {
+            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, (*media, *layout))
         }
         A::ConfigureStoragePool {
             storage_pool,
@@ -225,12 +224,14 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             discard,
             compress,
             pack_after_s,
+            layout,
             ..
         } => {
             capacity::check_pack_after(*pack_after_s)?;
             state.set_copies(storage_pool, *copies, *min_isr)?;
             state.set_rebuild(storage_pool, *rebuild, context.at_s)?;
             state.set_compression(storage_pool, *compress, *pack_after_s)?;
+            state.set_default_layout(storage_pool, *layout)?;
             state.set_disk_settings(storage_pool, *media, *discard)
         }
         A::EstimateCompression { storage_pool } => state.begin_estimate(storage_pool, context.at_s),
@@ -289,10 +290,11 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RemoveSdc { sdc } => state.remove_sdc(sdc),
         A::AddVolume { name, storage_pool, size_bytes, labels }
         | A::AddThickVolume { name, storage_pool, size_bytes, labels }
+        | A::AddStripedVolume { name, storage_pool, size_bytes, labels }
         | A::AddLocalVolume { name, storage_pool, size_bytes, labels, .. } => {
-            let kind = if let A::AddLocalVolume { near, band_bytes_max, .. } = command {
+            let kind = if let A::AddLocalVolume { near, band_bytes_max, or_striped, .. } = command {
                 let near = near.as_ref().map(|sds| state.find_sds(sds)).transpose()?.map(|sds| sds.id);
-                NewVolume::Local(LocalOrder { near, band_bytes_max: *band_bytes_max })
+                NewVolume::Local(LocalOrder { near, band_bytes_max: *band_bytes_max, or_striped: *or_striped })
             } else if matches!(command, A::AddThickVolume { .. }) {
                 NewVolume::Thick
             } else {

@@ -8,6 +8,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
 use mdm_api::health::Media;
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::layout::LayoutKind;
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::map::MapKey;
 use mdm_api::model::{RebuildSpeed, StoragePool};
@@ -29,7 +30,7 @@ impl State {
         copies: u8,
         min_isr: u8,
         pg_count: u32,
-        media: Media,
+        (media, layout): (Media, LayoutKind),
     ) -> CommandResult {
         check_name(name)?;
         let domain = self.find_domain_or_only(domain)?.id;
@@ -79,10 +80,18 @@ impl State {
             discard_off: false,
             compression: Default::default(),
             undecided,
+            layout,
             local: None,
             extra: Default::default(),
         };
         self.pools.insert(id, pool);
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    pub(super) fn set_default_layout(&mut self, pool: &ObjectRef, layout: Option<LayoutKind>) -> CommandResult {
+        let id = self.find_pool(pool)?.id;
+        self.pools.entry(id).and_modify(|pool| pool.layout = layout.unwrap_or(pool.layout));
         self.touch(MapKey::StoragePool(id));
         object(id.0)
     }

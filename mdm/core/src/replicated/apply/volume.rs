@@ -52,7 +52,11 @@ impl State {
         let (is_thick, local) = match kind {
             NewVolume::Thin => (false, None),
             NewVolume::Thick => self.check_reservation(pool, size_bytes, &[]).map(|()| (true, None))?,
-            NewVolume::Local(order) => self.check_local_tree(pool, order, size_bytes).map(|()| (false, Some(order)))?,
+            NewVolume::Local(order) => match self.check_local_tree(pool, order, size_bytes) {
+                Ok(()) => (false, Some(order)),
+                Err(_) if order.or_striped => (false, None),
+                Err(error) => return Err(error),
+            },
         };
         self.check_room(pool, None, &[size_bytes])?;
         self.make_table(pool, &table);

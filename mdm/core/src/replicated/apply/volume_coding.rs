@@ -9,7 +9,7 @@ use crate::State;
 impl State {
     pub(super) fn set_volume_coding(&mut self, volume: &ObjectRef, stays_mirrored: bool) -> CommandResult {
         let volume = self.find_open_volume(volume)?;
-        if !stays_mirrored && volume.first_group.is_some() {
+        if !stays_mirrored && volume.is_local() {
             let message = format!("Volume '{}' is local, and only striped volumes can be erasure-coded", volume.name);
             return refuse(ErrorCode::WrongState, message, "convert it first with `scli volume move --layout striped`");
         }

@@ -105,6 +105,9 @@ pub(crate) enum Details {
 pub(crate) struct Move {
     pub(crate) is_flatten: bool,
     pub(crate) pool_name: String,
+    /// The layout that was asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) layout: Option<mdm_api::layout::LayoutKind>,
     /// The V-Tree that the parts leave.
     pub(crate) vtree: VtreeId,
     pub(crate) work: VolumeId,

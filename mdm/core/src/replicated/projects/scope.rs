@@ -4,6 +4,7 @@
 
 use mdm_api::command::{AdminCommand as Admin, ObjectRef, Query};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::{Footprint, Use};
 use mdm_api::labels::Label;
 use mdm_api::limits::VOLUME_GRANULE_BYTES;
@@ -12,12 +13,13 @@ use mdm_api::project::{Amount, outside_project};
 use mdm_api::text::size;
 
 use crate::State;
+use crate::replicated::jobs::{Details, Job};
 use crate::replicated::state::resolve::volume_not_found;
 
 /// Refuses a command that reaches beyond the project. The leader checks this before all else, and the log again.
 pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<(), CommandError> {
     let footprint = command.footprint();
-    if !footprint.is_for_projects {
+    if !footprint.is_for_projects || !is_own_job(state, project, command) {
         return Err(outside_project(project));
     }
     if let Some(reference) = footprint.trashed {
@@ -40,6 +42,21 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
         }
     }
     footprint.labels.iter().try_for_each(|(key, _)| check_label(project, key))
+}
+
+/// A project may copy its volumes into new trees of the same pool, and cancel such jobs. True for all commands that are not about jobs.
+fn is_own_job(state: &State, project: &str, command: &Admin) -> bool {
+    let is_own = |job: &Job| {
+        let pool_of = |id| state.volumes.get(id).map(|volume| volume.pool);
+        let Details::Move(moving) = &job.details else { return false };
+        state.is_in_project(job.volume, project)
+            && pool_of(&moving.work).is_none_or(|to| Some(to) == pool_of(&job.volume))
+    };
+    match command {
+        Admin::StartJob { .. } | Admin::CancelJob { .. } if !state.follows(Feature::LocalVolumes) => false,
+        Admin::CancelJob { job } => job.0.parse().ok().and_then(|id| state.jobs.get(&id)).is_some_and(is_own),
+        _ => true,
+    }
 }
 
 /// Refuses a query that reaches beyond the project. The answers to the others are

@@ -6,6 +6,7 @@ use mdm_api::audit::{AuditFilter, By};
 use mdm_api::command::{AdminCommand as Admin, CommandResult, NewSnapshot};
 use mdm_api::error::ErrorCode;
 use mdm_api::job::{JobOrder, RESTORING_LABEL};
+use mdm_api::layout::LayoutKind;
 use mdm_api::model::{AccessMode, DOCKER_NAME_LABEL, LOCK_LABEL, MOVE_LABEL, UserRole};
 use mdm_api::policy::POLICY_SNAPSHOT_LABEL;
 use mdm_api::project::Amount;
@@ -161,6 +162,29 @@ fn a_restored_backup_returns_to_its_project() {
     let snapshots = vec![NewSnapshot { volume: "db-1".into(), name: String::new(), labels: BTreeMap::new() }];
     ask(&mut site, Admin::AddSnapshots { snapshots, is_clone: false, is_read_only: true }).unwrap();
     assert_eq!(used(&site), (3, 3), "a snapshot that inherits its labels does");
+}
+
+#[test]
+fn a_project_converts_its_volumes_within_their_pool_and_cancels_only_such_jobs() {
+    let mut site = site(GIB, 1);
+    site.answer = |_| None;
+    let sdc = Some(site.clients[0].to_string().as_str().into());
+    let start = |order| Admin::StartJob { order, sdc: sdc.clone() };
+    let convert = |pool: Option<&str>| {
+        start(JobOrder::Convert { volume: "db".into(), storage_pool: pool.map(Into::into), layout: LayoutKind::Local })
+    };
+    let cancel_last = |site: &mut Site| {
+        let job = site.state().jobs.keys().last().unwrap().to_string().as_str().into();
+        ask(site, Admin::CancelJob { job })
+    };
+    assert_eq!(code(ask(&mut site, convert(Some("fast")))), ErrorCode::PermissionDenied);
+    ask(&mut site, convert(None)).unwrap();
+    cancel_last(&mut site).unwrap();
+    site.pass(10);
+    let backup = JobOrder::Backup { volume: "db".into(), store: "nas".to_owned(), keep: None, is_new_store: false };
+    site.admin(start(backup)).unwrap();
+    assert_eq!(code(cancel_last(&mut site)), ErrorCode::PermissionDenied);
+    assert_eq!(code(ask(&mut site, Admin::CancelJob { job: "db".into() })), ErrorCode::PermissionDenied);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use mdm_api::command::{AdminCommand, NewSnapshot};
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 
+use super::templates;
 use crate::facts::{Facts, Target, reference, volume_bytes};
 use crate::labels::{self, BLANK, IMPORTING, STATE};
 use crate::names::Name;
@@ -59,14 +60,42 @@ fn add(facts: &Facts<'_>, name: &Name, size_bytes: u64, state: &str) -> Outcome 
 }
 
 /// Clones a template or a snapshot. The clone outlives its source, so its name does not mention that.
-pub fn clone(facts: &Facts<'_>, source: &Target, guest: u32) -> Outcome {
-    if matches!(source, Target::Disk(name) if !name.is_template()) {
-        return Err(format!("{source} is no template: clone a template or a snapshot"));
+pub struct MakeClone {
+    source: Target,
+    guest: u32,
+    /// When it has first seen that the template is being moved.
+    waits_since_s: Option<u64>,
+}
+
+impl MakeClone {
+    /// For how long it waits until its template is striped. All nodes wait for Proxmox's storage lock meanwhile.
+    pub(crate) const WAIT_S: u64 = 15;
+
+    pub fn new(source: Target, guest: u32) -> Self {
+        Self { source, guest, waits_since_s: None }
     }
-    let (volume, name) = (reference(facts.get(source)?.id), facts.free_name(guest));
-    let new = NewSnapshot { volume, name: facts.storage.prefix.volume(&name), labels: labels::wanted(facts, &name) };
-    let command = AdminCommand::AddSnapshots { snapshots: vec![new], is_clone: true, is_read_only: false };
-    Ok(Step::Finish(command, name.to_string()))
+}
+
+impl Goal for MakeClone {
+    fn next(&mut self, facts: &Facts<'_>) -> Outcome {
+        let source = &self.source;
+        if matches!(source, Target::Disk(name) if !name.is_template()) {
+            return Err(format!("{source} is no template: clone a template or a snapshot"));
+        }
+        let (found, name) = (facts.get(source)?, facts.free_name(self.guest));
+        if let Some(job) = templates::own_job(facts, found) {
+            let is_patient = facts.now_s < *self.waits_since_s.get_or_insert(facts.now_s) + Self::WAIT_S;
+            return Ok(if is_patient {
+                Step::Wait(format!("{source} is being moved: try again"))
+            } else {
+                templates::cancel(job)
+            });
+        }
+        let (volume, labels) = (reference(found.id), labels::wanted(facts, &name));
+        let new = NewSnapshot { volume, name: facts.storage.prefix.volume(&name), labels };
+        let command = AdminCommand::AddSnapshots { snapshots: vec![new], is_clone: true, is_read_only: false };
+        Ok(Step::Finish(command, name.to_string()))
+    }
 }
 
 /// Creates the disk that an import fills. It replaces the remains of an interrupted import, whose data is not known.

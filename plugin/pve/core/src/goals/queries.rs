@@ -1,4 +1,4 @@
-//! Calls that change nothing. Their answers are lines of words.
+//! Calls that ask. Their answers are lines of words.
 
 use mdm_api::model::Volume;
 
@@ -6,10 +6,14 @@ use crate::facts::{Facts, Target, usable_bytes};
 use crate::names::{Name, Prefix, device_path};
 use crate::step::{Outcome, Step, done};
 
-/// The pool's total, free and used bytes, as data without its copies.
+/// The pool's total, free and used bytes, as data without its copies. Proxmox asks every 10 s, so this also starts the jobs for templates.
 pub fn status(facts: &Facts<'_>) -> Outcome {
     let room = facts.pool()?.data_room();
-    Ok(Step::Done(format!("{} {} {}", room.capacity_bytes, room.free_bytes, room.used_bytes())))
+    let answer = format!("{} {} {}", room.capacity_bytes, room.free_bytes, room.used_bytes());
+    Ok(match super::templates::due_job(facts) {
+        Some(start) => Step::Offer(start, answer),
+        None => Step::Done(answer),
+    })
 }
 
 /// Each disk's name, guest, size, used bytes and time of creation.

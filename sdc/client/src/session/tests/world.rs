@@ -218,6 +218,7 @@ pub(super) fn first_map() -> ClusterMap {
             discard_off: false,
             compression: Default::default(),
             undecided: None,
+            layout: Default::default(),
             local: None,
             extra: Default::default(),
         }),

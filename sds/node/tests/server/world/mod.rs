@@ -189,6 +189,7 @@ impl World {
                 discard_off: false,
                 compression: Default::default(),
                 undecided: None,
+                layout: Default::default(),
                 local: None,
                 extra: Default::default(),
             }),

@@ -94,8 +94,9 @@ impl Planner<'_> {
         }
         devices.retain(|id| self.observed.is_well(state, *id) && state.is_staying(*id) && !state.is_slow(*id));
         let has_working_device = !devices.is_empty();
-        let weight = config.isr.iter().map(|member| levels.weight_on(*member, self.space.bytes_of(config.pg))).max();
-        devices.retain(|id| self.space.fits(config.pg, *id) && levels.is_spacious(*id, weight.unwrap_or(0)));
+        devices.retain(|id| {
+            self.space.fits(config.pg, *id) && levels.is_spacious(*id, config, self.space.bytes_of(config.pg))
+        });
         if has_working_device && devices.is_empty() {
             return Step::Wait(LocalState::NoSpace);
         }
@@ -145,7 +146,7 @@ pub fn localities(state: &State, observed: &Observed, now: Nanos) -> Vec<Localit
 
 /// The same for one volume. `None` if it is striped.
 pub fn locality(state: &State, observed: &Observed, volume: &Volume, now: Nanos) -> Option<Locality> {
-    let pool = state.storage_pools().get(&volume.pool).filter(|_| volume.first_group.is_some())?;
+    let pool = state.storage_pools().get(&volume.pool).filter(|_| volume.is_local())?;
     Some(of_trees(state, observed, pool, state.range_of(volume), now).pop().unwrap_or(Locality::unused(volume.vtree)))
 }
 

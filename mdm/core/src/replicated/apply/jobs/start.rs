@@ -279,7 +279,7 @@ impl State {
         self.check_parts(&volume, &parts, &start)?;
         let size_bytes = moved.iter().map(|own| own.size_bytes).max().unwrap_or(volume.size_bytes);
         let kind = match (layout, moved.iter().find(|own| own.is_thick)) {
-            (None, _) => self.kind_of_successor(&volume, pool.id, size_bytes),
+            (None, _) => NewVolume::preferring(LayoutKind::of(&volume)),
             (Some(LayoutKind::Striped), _) => NewVolume::Thin,
             (Some(LayoutKind::Local), None) => NewVolume::Local(LocalOrder::default()),
             (Some(LayoutKind::Local), Some(thick)) => {
@@ -300,6 +300,7 @@ impl State {
         let moving = Move {
             is_flatten: to.is_none(),
             pool_name: pool.name,
+            layout,
             vtree: volume.vtree,
             work,
             part_count: parts.len() as u64,
@@ -376,13 +377,6 @@ impl State {
             );
         }
         self.check_runnable(&volume.name, !users.is_empty(), None, start)
-    }
-
-    /// The tree that takes the place of a volume's has the same layout, as far as the budget of its pool allows.
-    fn kind_of_successor(&self, volume: &Volume, pool: StoragePoolId, size_bytes: u64) -> NewVolume {
-        let order = LocalOrder::default();
-        let is_local = volume.first_group.is_some() && self.check_local_tree(pool, order, size_bytes).is_ok();
-        if is_local { NewVolume::Local(order) } else { NewVolume::Thin }
     }
 
     fn add_temporary_volume(
@@ -552,7 +546,7 @@ impl State {
         let key = restore.labels.get(KEY_LABEL).map(|key| (KEY_LABEL.to_owned(), key.clone()));
         let labels = key.into_iter().chain([(RESTORING_LABEL.to_owned(), restore.backup.clone())]).collect();
         let replaced = restore.member.as_ref().and_then(|member| self.volumes.get(&member.replaced?));
-        let kind = replaced.map_or(NewVolume::Thin, |own| self.kind_of_successor(own, pool, size_bytes));
+        let kind = replaced.map_or(self.default_kind(pool), |own| NewVolume::preferring(LayoutKind::of(own)));
         let volume = begun.map_or_else(
             || self.add_temporary_volume(RESTORING, Some(&id_ref(pool)), (size_bytes, kind), &labels, at_s),
             Ok,

@@ -14,7 +14,6 @@ use mdm_api::roles::Actor;
 
 use super::cuts::Labels;
 use crate::replicated::apply::snapshot::check_depth;
-use crate::replicated::apply::volume::NewVolume;
 use crate::replicated::apply::{id_ref, refuse};
 use crate::replicated::state::State;
 
@@ -36,7 +35,7 @@ impl State {
             let added = self.add_volume(
                 &name,
                 Some(&id_ref(peer.pool)),
-                (info.size_bytes, NewVolume::Thin),
+                (info.size_bytes, self.default_kind(peer.pool)),
                 &Labels::new(),
                 at_s,
             )?;

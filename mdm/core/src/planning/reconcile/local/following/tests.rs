@@ -249,6 +249,49 @@ fn a_home_that_fails_and_returns_leads_again() {
 }
 
 #[test]
+fn a_copy_in_the_fault_set_of_the_home_leads_until_the_home_has_its_own() {
+    let mut hosts = Hosts::new(4, 1, GIB / 2);
+    let state = &hosts.live.world.state;
+    let mut others = hosts.members()[0].iter().map(|device| state.devices()[device].sds).collect::<BTreeSet<_>>();
+    others.remove(&hosts.server(0));
+    let (neighbour, group) = (others.pop_first().unwrap(), hosts.groups_of(hosts.volume)[0]);
+    let host = (1..4).find(|host| hosts.server(*host) != neighbour).unwrap();
+    let (home, leader) = (hosts.server(host), |hosts: &Hosts| {
+        hosts.live.world.state.sds_of(hosts.live.world.pg(group).primary?).map(|sds| sds.id)
+    });
+    hosts.live.world.add_fault_set("rack", &[home, neighbour]);
+    hosts.use_on(host);
+    hosts.pass_s(40);
+    assert_eq!(leader(&hosts), Some(neighbour));
+    hosts.pass_s(150);
+    hosts.assert_local_to(host);
+}
+
+#[test]
+fn a_rebuild_takes_a_lost_copy_to_the_home_without_a_wait() {
+    let mut hosts = Hosts::new(6, 1, GIB / 2);
+    let host = hosts.stranger();
+    // The wait for following stands still, so only the rebuild can bring copies there.
+    let (storage_pool, rebuild) = ("pool".into(), Some(RebuildSpeed::Paused));
+    hosts.live.world.admin(AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild }).unwrap();
+    hosts.use_on(host);
+    hosts.pass_s(5);
+    hosts.live.kill(hosts.server(0));
+    let is_rebuilt = |hosts: &Hosts| {
+        let state = &hosts.live.world.state;
+        let works = |device: &&DeviceId| state.devices()[*device].sds != hosts.server(0);
+        hosts.members().iter().all(|own| own.iter().filter(works).count() == 2)
+    };
+    for _ in 0..200 {
+        if !is_rebuilt(&hosts) {
+            hosts.pass_s(5);
+        }
+    }
+    let (state, home) = (&hosts.live.world.state, hosts.server(host));
+    assert!(hosts.members().iter().all(|own| own.iter().any(|device| state.devices()[device].sds == home)));
+}
+
+#[test]
 fn a_paused_rebuild_postpones_the_copies() {
     let mut hosts = Hosts::new(5, 1, MIB);
     let (storage_pool, rebuild) = ("pool".into(), Some(RebuildSpeed::Paused));
