@@ -50,6 +50,9 @@ enum Command {
     Managers(managers::Arguments),
     /// Whole data servers with many layers on disks of terabytes, on virtual time.
     Size(size::Arguments),
+    /// The network of `system --hosts`.
+    #[command(hide = true)]
+    Wire(system::wire::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         Command::Opening(options) => opening::run(&options, arguments.output),
         Command::System(options) => system::run(&options, arguments.output),
         Command::Managers(options) => managers::run(&options, arguments.output),
+        Command::Wire(options) => system::wire::run(&options),
         Command::Size(options) => size::run(&options, arguments.output),
     };
     match result {

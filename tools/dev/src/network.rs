@@ -3,6 +3,7 @@
 //! A cut gives the sender a wrong hardware address for the receiver, for good: its packets leave, and nobody takes them.
 //! That is silent, has a direction, and needs no packet filter in the kernel.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, bail};
@@ -49,10 +50,8 @@ pub fn add_node(network: &Network, index: usize) -> anyhow::Result<(String, Stri
 
 /// Takes everything down; what is gone already is fine.
 pub fn remove(state: &State) {
-    for node in &state.saved.nodes {
-        if let Some(namespace) = &node.namespace
-            && let Err(error) = ip(&["netns", "del", namespace])
-        {
+    for namespace in BTreeSet::from_iter(state.saved.nodes.iter().filter_map(|node| node.namespace.as_deref())) {
+        if let Err(error) = ip(&["netns", "del", namespace]) {
             eprintln!("{}: {error:#}", crate::build::name());
         }
     }

@@ -30,7 +30,7 @@ const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// Takes the system down when it is dropped.
 pub struct System {
     dev: PathBuf,
-    folder: PathBuf,
+    pub folder: PathBuf,
     /// Its processes, once they run.
     pub daemons: Vec<Process>,
     /// The names of the servers' unix sockets, where clients are to use TCP.
@@ -42,6 +42,14 @@ pub struct System {
 struct Status {
     nodes: Vec<Node>,
     volumes: Vec<Volume>,
+    placement_groups: Option<Groups>,
+}
+
+/// Those that lack copies, and those that have none.
+#[derive(Debug, Default, Deserialize, PartialEq, Eq)]
+struct Groups {
+    degraded: u64,
+    dark: u64,
 }
 
 #[derive(Deserialize)]
@@ -58,7 +66,7 @@ struct Volume {
 }
 
 /// The client that serves NBD.
-const DAEMON: &str = "sdc1";
+pub const DAEMON: &str = "sdc1";
 /// The client whose place the library takes, and its volume.
 const LIBRARY: (&str, &str) = ("sdc2", "library");
 
@@ -82,20 +90,11 @@ pub fn find_dev(given: Option<&Path>) -> anyhow::Result<PathBuf> {
 /// in this process.
 pub fn start(dev: PathBuf, scratch: &Path, disks: &mut Disks, arguments: &Arguments) -> anyhow::Result<Vec<Target>> {
     let Arguments { size, data_threads, nvme: with_nvme, tcp, .. } = *arguments;
-    let paths = disks.create_three("ashlar", if with_nvme { size * 3 / 2 } else { size })?;
+    let paths = disks.create_all("ashlar", disks.volumes * if with_nvme { size * 3 / 2 } else { size })?;
     let mut system = System::new(dev, scratch.join("ashlar"));
     let (client, other) = LIBRARY;
     let volumes = [format!("bench:{size}B"), format!("{other}:{size}B")];
-    let mut devices: Vec<String> = paths.iter().map(|path| format!("--device-path={}", path.display())).collect();
-    // A discard would punch a hole into the fully written file under a loop device.
-    devices.push(if paths.is_empty() {
-        format!(
-            "--device-size={}B",
-            DEVICE_BYTES_MIN.max(if disks.is_sparse { size } else { disks.volumes.max(3) * size })
-        )
-    } else {
-        "--no-discards".to_owned()
-    });
+    let devices = device_options(&paths, if disks.is_sparse { size } else { disks.volumes.max(3) * size });
     let mut up = vec!["up", "--mdm", "3", "--sds", "3", "--devices", "1", "--sdc", "2", "--no-attach", "--detach"];
     up.extend(["--copies", "2", "--volume", &volumes[0], "--volume", &volumes[1]]);
     up.extend(devices.iter().map(String::as_str));
@@ -106,19 +105,14 @@ pub fn start(dev: PathBuf, scratch: &Path, disks: &mut Disks, arguments: &Argume
     system.scli(&["volume", "map", other, "--sdc", client])?;
     system.ask(&["kill", client])?;
     // Before the restart: a client lists a volume only once it is open.
-    let served = system.status()?.volumes.into_iter().next().context("no volume is served")?;
+    let uri = system.first_uri()?;
     if let Some(count) = data_threads {
         system.set_data_threads(count)?;
     }
     if tcp {
         system.withhold_unix_sockets()?;
     }
-    let daemon = |node: Node| {
-        let id = node.pid.with_context(|| format!("{} does not run", node.name))?;
-        Ok(Process { id, name: node.name, program: node.role })
-    };
-    let nodes = system.status()?.nodes.into_iter().filter(|node| node.name != client);
-    system.daemons = nodes.map(daemon).collect::<anyhow::Result<_>>()?;
+    system.find_daemons(|name| name != client)?;
     let without_client: Vec<Process> =
         system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
     let servers = without_client.iter().filter(|daemon| daemon.program != "sdt").cloned().collect();
@@ -130,7 +124,7 @@ pub fn start(dev: PathBuf, scratch: &Path, disks: &mut Disks, arguments: &Argume
         about: format!(
             "3 managers, 3 servers with a device each, 2 copies, 1 client, over NBD, and by {way} to the servers"
         ),
-        sender: Sender::Fio(Reach::Nbd(served.nbd_uri)),
+        sender: Sender::Fio(Reach::Nbd(uri)),
         workers: Workers::System { system: system.clone(), volume: "bench", daemons: system.daemons.clone() },
     };
     let library = Target {
@@ -146,6 +140,17 @@ pub fn start(dev: PathBuf, scratch: &Path, disks: &mut Disks, arguments: &Argume
         workers: Workers::Shared(without_client),
     });
     Ok([target, library].into_iter().chain(nvme).collect())
+}
+
+/// For `dev up`: these disks, or else files of at least this size.
+pub fn device_options(paths: &[PathBuf], file_bytes: u64) -> Vec<String> {
+    // A discard would punch a hole into the fully written file under a loop device.
+    let last = if paths.is_empty() {
+        format!("--device-size={}B", DEVICE_BYTES_MIN.max(file_bytes))
+    } else {
+        "--no-discards".to_owned()
+    };
+    paths.iter().map(|path| format!("--device-path={}", path.display())).chain([last]).collect()
 }
 
 /// The kernel closes the sockets of a killed server a moment after the process has ended.
@@ -179,7 +184,28 @@ impl System {
         serde_json::from_str(&output).context("'dev status' gives no JSON that is known here")
     }
 
-    fn add_nvme_host(&self, size: u64) -> anyhow::Result<NvmeHost> {
+    /// The NBD URI of the first volume.
+    pub fn first_uri(&self) -> anyhow::Result<String> {
+        Ok(self.status()?.volumes.into_iter().next().context("no volume is served")?.nbd_uri)
+    }
+
+    /// Notes the processes of the nodes with these names.
+    pub fn find_daemons(&mut self, is_meant: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+        let daemon = |node: Node| {
+            let id = node.pid.with_context(|| format!("{} does not run", node.name))?;
+            Ok(Process { id, name: node.name, program: node.role })
+        };
+        let nodes = self.status()?.nodes.into_iter().filter(|node| is_meant(&node.name));
+        self.daemons = nodes.map(daemon).collect::<anyhow::Result<_>>()?;
+        Ok(())
+    }
+
+    /// True if all copies are in sync.
+    pub fn is_whole(&self) -> anyhow::Result<bool> {
+        Ok(self.status()?.placement_groups == Some(Groups::default()))
+    }
+
+    pub fn add_nvme_host(&self, size: u64) -> anyhow::Result<NvmeHost> {
         let host = nvme_host::Host::named("bench");
         self.scli(&["nvme-host", "add", "--name", "bench", "--nqn", &host.nqn, "--no-secret"])?;
         self.scli(&["volume", "add", "--name", "nvme", "--size", &format!("{size}B")])?;

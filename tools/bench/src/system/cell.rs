@@ -18,17 +18,19 @@ pub struct Cell {
     pub stride: u64,
     /// And so many bytes later, as those of file systems do.
     pub shift: u64,
+    /// Its files or tables are read from the volume, and not from a cache.
+    pub is_cold: bool,
 }
 
 /// The pattern of cells that run `pgbench`. Their requests are transactions.
 const DATABASE: &str = "pgbench";
 
 pub const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32) -> Cell {
-    Cell { name, pattern, bytes, depth, stride: bytes, shift: 0 }
+    Cell { name, pattern, bytes, depth, stride: bytes, shift: 0, is_cold: false }
 }
 
 /// All of them, in the order of measuring.
-const ALL: [Cell; 18] = [
+const ALL: [Cell; 21] = [
     cell("4k-read-d1", "randread", 4 << 10, 1),
     cell("4k-read-d32", "randread", 4 << 10, 32),
     cell("4k-read-d64", "randread", 4 << 10, 64),
@@ -43,10 +45,13 @@ const ALL: [Cell; 18] = [
     cell("ext4-synced-4k", "ext4", 4 << 10, 1),
     cell("ext4-files-3mb", "ext4", 2932 << 10, 1),
     cell("ext4-files-100mb", "ext4", 96 << 20, 1),
+    Cell { is_cold: true, ..cell("ext4-cold-read", "ext4", 16 << 10, 1) },
     cell("xfs-files-3mb", "xfs", 2932 << 10, 1),
     cell("xfs-files-100mb", "xfs", 96 << 20, 1),
     cell("pgbench-c1", DATABASE, 0, 1),
     cell("pgbench-c8", DATABASE, 0, 8),
+    Cell { is_cold: true, ..cell("pgbench-cold-c1", DATABASE, 0, 1) },
+    Cell { is_cold: true, ..cell("pgbench-cold-c8", DATABASE, 0, 8) },
 ];
 
 /// Writes every volume through, before anything is measured on it.
@@ -67,6 +72,7 @@ impl Cell {
     pub fn write_percent(&self) -> u64 {
         match self.pattern {
             "read" | "randread" => 0,
+            "ext4" if self.is_cold => 0,
             "randrw" => 30,
             _ => 100,
         }

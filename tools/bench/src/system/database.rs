@@ -1,11 +1,14 @@
 //! PostgreSQL on ext4 on a target's volume, and `pgbench` against it.
 
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
+use rustix::fs::{Advice, fadvise};
 use sdc_filesystem::labels::FileSystem;
 
 use super::cell::Cell;
@@ -18,6 +21,9 @@ use super::served::wait;
 const BYTES_PER_SCALE: u64 = 100 << 20;
 /// Room for the system tables and the log of the smallest database.
 pub const VOLUME_BYTES_MIN: u64 = 256 << 20;
+/// In a cold cell, files of this size stay in the kernel's cache for no longer than that.
+const EVICTED_BYTES_MIN: u64 = 2 << 20;
+const EVICTION_PERIOD: Duration = Duration::from_millis(100);
 
 /// The folder of the newest PostgreSQL's programs, as Debian installs them.
 pub fn programs() -> Option<PathBuf> {
@@ -51,7 +57,7 @@ impl Database {
     pub fn start(
         name: &str,
         export: (String, PathBuf),
-        size: u64,
+        (size, is_cold): (u64, bool),
         holder: &Path,
         folder: &Path,
     ) -> anyhow::Result<Self> {
@@ -64,6 +70,7 @@ impl Database {
         server
             .args(["-c", "listen_addresses=", "-c", &format!("max_wal_size={}MB", size >> 22), "-k"])
             .arg(&mount.point);
+        server.args(if is_cold { &["-c", "shared_buffers=8MB"][..] } else { &[] });
         let server = Program::start(&format!("{name}-postgres"), &mut server, folder)?;
         let (server, ()) = wait(server, |_| Ok(command("pg_isready").output()?.status.success().then_some(())))?;
         answer(command("pgbench").args(["--initialize", "--quiet", &format!("--scale={}", size / BYTES_PER_SCALE)]))?;
@@ -80,11 +87,35 @@ impl Database {
         let began = Instant::now();
         let pgbench = Program::start("pgbench", command.arg("--log-prefix").arg(&prefix), folder)?;
         let path = prefix.with_extension(format!("log.{}", pgbench.id()));
-        let ended = pgbench.succeed(Duration::from_secs(seconds + 60));
+        let (running, has_ended) = mpsc::channel::<()>();
+        let ended = std::thread::scope(|scope| {
+            let tables = self.mount.point.join("data/base");
+            let evicting = cell.is_cold.then(|| scope.spawn(move || keep_evicted(&tables, &has_ended)));
+            let ended = pgbench.succeed(Duration::from_secs(seconds + 60));
+            drop(running);
+            evicting.map_or(Ok(()), |thread| thread.join().map_err(|_| anyhow!("a thread has panicked"))?).and(ended)
+        });
         let log = std::fs::read_to_string(&path).and_then(|log| std::fs::remove_file(&path).map(|()| log));
         ended?;
         let log = log.with_context(|| format!("cannot read {}", path.display()))?;
         Outcome::of_latencies(latencies(&log)?, 0, began.elapsed(), 0)
+    }
+}
+
+/// Drops the large tables from the kernel's cache again and again, as a host would whose memory is much smaller than they are.
+fn keep_evicted(tables: &Path, has_ended: &Receiver<()>) -> anyhow::Result<()> {
+    let mut files = Vec::new();
+    for database in std::fs::read_dir(tables)? {
+        for entry in std::fs::read_dir(database?.path())? {
+            let file = File::open(entry?.path())?;
+            files.extend((file.metadata()?.len() >= EVICTED_BYTES_MIN).then_some(file));
+        }
+    }
+    loop {
+        files.iter().try_for_each(|file| fadvise(file, 0, None, Advice::DontNeed))?;
+        if has_ended.recv_timeout(EVICTION_PERIOD) != Err(RecvTimeoutError::Timeout) {
+            return Ok(());
+        }
     }
 }
 

@@ -34,8 +34,10 @@ pub struct Disks {
     loop_devices: Vec<PathBuf>,
     /// Their files are not written before.
     pub is_sparse: bool,
-    /// The size of each of a target's three disks, in volumes.
+    /// The size of each of a target's disks, in volumes.
     pub volumes: u64,
+    /// How many disks a target gets.
+    pub per_target: u8,
 }
 
 impl Disks {
@@ -43,7 +45,14 @@ impl Disks {
         let is_root = rustix::process::geteuid().is_root();
         ensure!(medium == Medium::Files || is_root, "loop devices need root: run as root, or use --medium files");
         let folder = if medium == Medium::Memory { Path::new(MEMORY) } else { folder };
-        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new(), is_sparse: false, volumes: 2 })
+        Ok(Self {
+            medium,
+            folder: folder.to_owned(),
+            loop_devices: Vec::new(),
+            is_sparse: false,
+            volumes: 2,
+            per_target: 3,
+        })
     }
 
     /// A blank disk.
@@ -65,10 +74,9 @@ impl Disks {
         device
     }
 
-    /// Three disks for volumes of this size. None if the medium is files.
-    pub fn create_three(&mut self, name: &str, volume_bytes: u64) -> anyhow::Result<Vec<PathBuf>> {
-        let count = if self.medium == Medium::Files { 0 } else { 3 };
-        let bytes = self.volumes * volume_bytes;
+    /// The disks of a target, each of this size. None if the medium is files.
+    pub fn create_all(&mut self, name: &str, bytes: u64) -> anyhow::Result<Vec<PathBuf>> {
+        let count = if self.medium == Medium::Files { 0 } else { self.per_target };
         (1..=count).map(|number| self.create(&format!("{name}{number}"), bytes.max(1 << 30))).collect()
     }
 

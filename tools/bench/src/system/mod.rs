@@ -7,9 +7,11 @@
 pub mod ashlar;
 mod calls;
 mod cell;
+mod converged;
 mod counters;
 mod database;
 mod disks;
+mod hosts;
 mod idle;
 mod interrupt;
 mod job;
@@ -21,6 +23,7 @@ mod ping_pong;
 mod processes;
 mod program;
 mod raw;
+mod rounds;
 mod scenes;
 mod scratch;
 mod served;
@@ -28,6 +31,7 @@ mod show;
 mod summary;
 mod target;
 mod turn;
+pub mod wire;
 
 use std::path::{Path, PathBuf};
 
@@ -39,14 +43,15 @@ use crate::Format;
 use cell::Cell;
 use database::Database;
 use disks::{Disks, Medium};
-use job::{Extent, Reach};
+use hosts::Network;
+use job::Reach;
 use mount::Mount;
 use program::Program;
+use rounds::Rig;
 use scenes::Scene;
 use scratch::Scratch;
 use served::Peer;
 use show::Results;
-use summary::{Rounds, Row};
 use target::{Sender, Target, Workers};
 
 /// The targets that are there without `--peer`.
@@ -89,8 +94,9 @@ pub struct Arguments {
     snapshot_period: u64,
     /// One more to measure; may be repeated. The shell runs COMMAND in an empty folder on the same disk. It serves a volume of
     /// $BENCH_SIZE bytes, answers a write when it is durable, and ends on SIGTERM. Its first line of output is an NBD URI, or
-    /// the options of its own fio engine, beginning with --ioengine=. Unless the medium is files, $BENCH_DEVICES names three
-    /// blank devices for it.
+    /// the options of its own fio engine, beginning with --ioengine=. Unless the medium is files, $BENCH_DEVICES names a
+    /// blank device for each server. With --hosts, $BENCH_HOSTS names them as NAMESPACE:ADDRESS, with the client's host first, and
+    /// the volume has $BENCH_COPIES copies. If the peer puts a program `in-sync` into its folder, that must succeed after each cell.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = served::peer)]
     peer: Vec<Peer>,
     /// The setting data_threads of Ashlar's client daemon; its own default if not given.
@@ -99,6 +105,19 @@ pub struct Arguments {
     /// Ashlar's clients reach the servers by TCP, as those of other hosts do, and not by their unix sockets.
     #[arg(long)]
     tcp: bool,
+    /// Measure a striped and a local volume on so many hosts, which are network namespaces with a data server each. The first one
+    /// also has the client. Needs root
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["scene", "tcp", "data_threads", "without"], value_parser = clap::value_parser!(u8).range(2..=16))]
+    hosts: Option<u8>,
+    /// The copies on those hosts.
+    #[arg(long, default_value_t = 3, requires = "hosts", value_parser = clap::value_parser!(u8).range(2..=3))]
+    copies: u8,
+    /// The delay of their network, one way. The results name the round trip, which also includes waking threads
+    #[arg(long, default_value_t = 50, requires = "hosts")]
+    delay_us: u64,
+    /// The rate of each host's link.
+    #[arg(long, default_value_t = 10_000, requires = "hosts", value_parser = clap::value_parser!(u64).range(10..))]
+    mbit: u64,
     /// Also measure the same system through an NVMe/TCP target.
     #[arg(long)]
     nvme: bool,
@@ -142,10 +161,11 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     interrupt::heed()?;
     // Two copies of the system's volumes, a file for each of the others; journals and logs.
     let peers = arguments.peer.len() as u64;
-    let volumes = match arguments.medium {
-        Medium::Files => 6 + 2 * u64::from(arguments.nvme) + peers,
-        Medium::WriteThrough => 8 + 6 * peers,
-        Medium::Memory => 0,
+    let volumes = match (arguments.medium, arguments.hosts) {
+        (Medium::WriteThrough, Some(hosts)) => u64::from(hosts) * (4 + 2 * peers),
+        (Medium::Files, _) => 6 + 2 * u64::from(arguments.nvme) + peers,
+        (Medium::WriteThrough, None) => 8 + 6 * peers,
+        (Medium::Memory, _) => 0,
     };
     let is_wide = arguments.scene == Some(Scene::Wide);
     // Of a wide volume, mostly the journals take space.
@@ -158,9 +178,11 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     let mut disks = Disks::new(arguments.medium, scratch.path())?;
     disks.is_sparse = is_wide;
     disks.volumes = arguments.scene.map_or(disks.volumes, Scene::volumes_per_disk);
-    let (targets, _unmeasured) = start(arguments, &dev, scratch.path(), &mut disks)?;
+    disks.per_target = arguments.hosts.unwrap_or(disks.per_target);
+    let Started { network, targets, _unmeasured } = &start(arguments, &dev, scratch.path(), &mut disks)?;
+    let rig = Rig { arguments, scratch: scratch.path(), disks: &disks, network: network.as_ref(), systems: targets };
     if let Some(scene) = arguments.scene {
-        let rows = scenes::measure(scene, arguments, &targets, scratch.path())?;
+        let rows = scenes::measure(scene, arguments, targets, scratch.path())?;
         return show(format, &rows.text(), &rows.json());
     }
     let mut results = Results {
@@ -168,30 +190,32 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         size: arguments.size,
         seconds: arguments.seconds,
         rounds: arguments.rounds.into(),
-        ping_pong_us: ping_pong::median_us()?,
+        ping_pong_us: ping_pong::median_us(rig.network)?,
         cells: vec![],
         idle: vec![],
     };
     for cell in cells {
-        results.cells.push((cell, measure(&cell, arguments, &targets, (scratch.path(), &disks), with_calls)?));
+        results.cells.push((cell, rig.measure(&cell, targets, with_calls)?));
     }
     if arguments.idle > 0 {
         eprintln!("idle");
-        results.idle = idle::watch(&targets, arguments.idle)?;
+        results.idle = idle::watch(targets, arguments.idle)?;
     }
     let (size, holder) = (arguments.size, dev.with_file_name("sdc-hold"));
     for (cell, filesystem) in file_cells.into_iter().filter_map(|cell| Some((cell, cell.file_system()?))) {
-        let mounted = on_exports(&targets, scratch.path(), |name, export| {
-            Ok(Sender::Files(Box::new(Mount::new(name, export, (filesystem, size), &holder, scratch.path())?)))
+        let mounted = on_exports(targets, scratch.path(), |name, export| {
+            let mount = Mount::new(name, export, (filesystem, size), &holder, scratch.path())?;
+            Ok(Sender::Files(Box::new(if cell.is_cold { mount.with_files(&cell, size)? } else { mount })))
         })?;
-        results.cells.push((cell, measure(&cell, arguments, &mounted, (scratch.path(), &disks), false)?));
+        results.cells.push((cell, rig.measure(&cell, &mounted, false)?));
     }
-    if !database_cells.is_empty() {
-        let databases = on_exports(&targets, scratch.path(), |name, export| {
-            Ok(Sender::Database(Box::new(Database::start(name, export, size, &holder, scratch.path())?)))
+    for cells in database_cells.chunk_by(|one, next| one.is_cold == next.is_cold) {
+        let databases = on_exports(targets, scratch.path(), |name, export| {
+            let database = Database::start(name, export, (size, cells[0].is_cold), &holder, scratch.path())?;
+            Ok(Sender::Database(Box::new(database)))
         })?;
-        for cell in database_cells {
-            results.cells.push((cell, measure(&cell, arguments, &databases, (scratch.path(), &disks), false)?));
+        for cell in cells {
+            results.cells.push((*cell, rig.measure(cell, &databases, false)?));
         }
     }
     show(format, &results.text(), &results.json())
@@ -239,17 +263,22 @@ fn why_no_database(arguments: &Arguments) -> Option<&'static str> {
     }
 }
 
-/// Starts everybody, one after the other, each written through. The second list is not measured, but the first may need it running.
-fn start(
-    arguments: &Arguments,
-    dev: &Path,
-    scratch: &Path,
-    disks: &mut Disks,
-) -> anyhow::Result<(Vec<Target>, Vec<Target>)> {
+/// Everything that runs. Its fields are dropped in this order.
+struct Started {
+    targets: Vec<Target>,
+    /// The targets may need these running.
+    _unmeasured: Vec<Target>,
+    network: Option<Network>,
+}
+
+/// Starts everybody, one after the other, each written through.
+fn start(arguments: &Arguments, dev: &Path, scratch: &Path, disks: &mut Disks) -> anyhow::Result<Started> {
     let size = arguments.size;
     let is_left_out = |name: &str| arguments.without.iter().any(|left_out| left_out == name);
     let in_scenes = if is_left_out("ashlar") { "library" } else { "ashlar" };
-    let is_wanted = |name: &str| (arguments.scene.is_none() || name == in_scenes) && !is_left_out(name);
+    let is_wanted = |name: &str| {
+        (arguments.scene.is_none() || name == in_scenes) && !is_left_out(name) && arguments.hosts.is_none()
+    };
     let written = if disks.is_sparse { Target::written_widely } else { Target::written_through };
     let (mut targets, mut unmeasured) = (Vec::new(), Vec::new());
     if is_wanted("raw") {
@@ -258,7 +287,13 @@ fn start(
     if is_wanted("qemu-nbd") {
         targets.extend(served::qemu(scratch, disks, size)?);
     }
-    let needs_ashlar = is_wanted("ashlar") || is_wanted("library") || arguments.nvme;
+    let mut network = None;
+    if arguments.hosts.is_some() {
+        let (own, links) = converged::start(dev.to_owned(), scratch, disks, arguments)?;
+        network = Some(links);
+        targets = own.into_iter().map(|target| written(target, size, scratch)).collect::<anyhow::Result<_>>()?;
+    }
+    let needs_ashlar = is_wanted("ashlar") || is_wanted("library") || arguments.nvme && network.is_none();
     let own = needs_ashlar.then(|| ashlar::start(dev.to_owned(), scratch, disks, arguments));
     for target in own.transpose()?.into_iter().flatten() {
         if is_wanted(&target.name) {
@@ -268,9 +303,9 @@ fn start(
         }
     }
     for peer in &arguments.peer {
-        targets.push(written(peer.start(scratch, disks, size)?, size, scratch)?);
+        targets.push(written(peer.start(scratch, disks, arguments, network.as_ref())?, size, scratch)?);
     }
-    Ok((targets, unmeasured))
+    Ok(Started { targets, _unmeasured: unmeasured, network })
 }
 
 /// Each target that serves NBD on a unix socket, with a sender that works on its export.
@@ -288,36 +323,6 @@ fn on_exports(
         started.push(Target { name, about, sender, workers: Workers::Shared(target.processes()) });
     }
     Ok(started)
-}
-
-/// All turns of a cell.
-fn measure(
-    cell: &Cell,
-    arguments: &Arguments,
-    targets: &[Target],
-    (scratch, disks): (&Path, &Disks),
-    with_calls: bool,
-) -> anyhow::Result<Vec<Row>> {
-    let of = |target: &Target| Rounds { target: target.name.clone(), turns: vec![], calls: None };
-    let mut all: Vec<Rounds> = targets.iter().map(of).collect();
-    for round in 0..usize::from(arguments.rounds) {
-        eprintln!("{}, round {} of {}", cell.name, round + 1, arguments.rounds);
-        for turn in 0..targets.len() {
-            // Everybody comes first once, and behind everybody else.
-            let at = (turn + round) % targets.len();
-            let extent = Extent::Seconds(arguments.seconds, round + 1);
-            let before = disks.written_bytes()?;
-            let turn = targets[at].turn(cell, arguments.size, extent, scratch)?;
-            let on_devices = disks.written_bytes()?.zip(before).map(|(after, before)| after - before);
-            all[at].turns.push(turn.with_wear(on_devices));
-        }
-    }
-    if with_calls {
-        for (turns, target) in all.iter_mut().zip(targets) {
-            turns.calls = calls::count(target, cell, arguments.size, scratch)?;
-        }
-    }
-    Ok(summary::rows(&all))
 }
 
 #[cfg(test)]

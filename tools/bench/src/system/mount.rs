@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use sdc_filesystem::labels::FileSystem;
@@ -15,6 +16,8 @@ use sdc_nbd::attach::links::Links;
 use sdc_nbd::attach::{AttachConfig, Attacher, Mechanism, VolumeSpec, WriteCache};
 use tokio::runtime::Runtime;
 
+use super::cell::Cell;
+use super::job::Outcome;
 use super::program::answer;
 
 /// The owner of an ext4's root directory. PostgreSQL refuses to run as root.
@@ -29,6 +32,7 @@ pub struct Mount {
     name: String,
     /// Outside of the benchmark's folder, which only root may enter.
     pub point: PathBuf,
+    device: PathBuf,
     is_mounted: bool,
 }
 
@@ -56,7 +60,8 @@ impl Mount {
         let volume = VolumeSpec { name: name.to_owned(), id: 1, generation: 1, export, size_bytes, read_only: false };
         let device = runtime.block_on(attacher.attach(volume))?.device;
         let point = std::env::temp_dir().join(format!("ashlar-bench-{}-{name}", std::process::id()));
-        let mut mount = Self { runtime, attacher, name: name.to_owned(), point, is_mounted: false };
+        let mut mount =
+            Self { runtime, attacher, name: name.to_owned(), point, device: device.clone(), is_mounted: false };
         std::fs::create_dir(&mount.point).with_context(|| format!("cannot create {}", mount.point.display()))?;
         let queue = Path::new("/sys/block").join(device.canonicalize()?.file_name().unwrap_or_default()).join("queue");
         std::fs::write(queue.join("max_sectors_kb"), REQUEST_KIB).context("cannot limit the size of requests")?;
@@ -72,6 +77,34 @@ impl Mount {
         answer(Command::new("mount").arg(&device).arg(&mount.point))?;
         mount.is_mounted = true;
         Ok(mount)
+    }
+
+    /// Fills a folder with files of the cell's size, for [`Self::read_cold`].
+    pub fn with_files(self, cell: &Cell, size: u64) -> anyhow::Result<Self> {
+        let content = vec![1; cell.bytes as usize];
+        for path in self.files(cell, size) {
+            path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(&path, &content))?;
+        }
+        answer(Command::new("sync").arg("--file-system").arg(&self.point))?;
+        Ok(self)
+    }
+
+    /// Mounts the file system again, and reads each file once. A file counts as one request.
+    pub fn read_cold(&self, cell: &Cell, size: u64) -> anyhow::Result<Outcome> {
+        answer(Command::new("umount").arg(&self.point))?;
+        answer(Command::new("mount").args(["-o", "noatime"]).arg(&self.device).arg(&self.point))?;
+        let (began, cpu_ns) = (Instant::now(), usage::cpu_ns());
+        let read = |path: PathBuf| {
+            let asked_at = Instant::now();
+            std::fs::read(&path).map(|_| asked_at.elapsed()).with_context(|| format!("cannot read {}", path.display()))
+        };
+        let took = self.files(cell, size).map(read).collect::<anyhow::Result<_>>()?;
+        Outcome::of_latencies(took, cell.bytes, began.elapsed(), usage::cpu_ns() - cpu_ns)
+    }
+
+    /// They fill an eighth of the volume, a hundred in each folder.
+    fn files(&self, cell: &Cell, size: u64) -> impl Iterator<Item = PathBuf> {
+        (0..size / 8 / cell.bytes).map(|number| self.point.join(format!("{}/{number}", number / 100)))
     }
 
     fn remove(&self) -> anyhow::Result<()> {

@@ -7,14 +7,26 @@ use std::time::Instant;
 use anyhow::anyhow;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use super::hosts::Network;
 use crate::median::median;
 
 const EXCHANGES: usize = 2000;
 
-/// The time in which a byte goes to a sleeping thread on another processor and back, over TCP.
-pub fn median_us() -> anyhow::Result<f64> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let (asking, (answering, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
+/// The time in which a byte goes to a sleeping thread on another processor and back, over TCP. In a network, it goes to another host.
+pub fn median_us(network: Option<&Network>) -> anyhow::Result<f64> {
+    let (listener, asking) = match network.map(|network| &network.hosts[..]) {
+        Some([first, second, ..]) => {
+            let listener = second.inside(|| Ok(TcpListener::bind((second.address, 0))?))?;
+            let asking = first.inside(|| Ok(TcpStream::connect(listener.local_addr()?)?))?;
+            (listener, asking)
+        }
+        _ => {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+            let asking = TcpStream::connect(listener.local_addr()?)?;
+            (listener, asking)
+        }
+    };
+    let (answering, _) = listener.accept()?;
     let answers = std::thread::spawn(move || exchange(answering, 1, false));
     let asks = std::thread::spawn(move || exchange(asking, 0, true));
     let [_, took_us] = [answers, asks].map(|thread| thread.join().map_err(|_| anyhow!("the ping-pong has failed")));

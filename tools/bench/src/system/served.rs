@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
+use super::Arguments;
 use super::disks::Disks;
+use super::hosts::Network;
 use super::interrupt;
 use super::job::Reach;
 use super::program::{PAUSE, Program};
@@ -37,7 +39,7 @@ pub fn peer(text: &str) -> Result<Peer, String> {
     if name.is_empty() || !name.chars().all(is_plain) || command.trim().is_empty() {
         return Err("write a peer as NAME=COMMAND, the name of letters, digits, - and _".to_owned());
     }
-    if super::OWN_TARGETS.contains(&name) || ["fio", "pgbench"].contains(&name) {
+    if super::OWN_TARGETS.contains(&name) || ["fio", "pgbench", "wire", "striped", "local"].contains(&name) {
         return Err(format!("'{name}' is taken: choose another name"));
     }
     Ok(Peer { name: name.to_owned(), command: command.to_owned() })
@@ -118,14 +120,25 @@ fn reach(line: &str) -> anyhow::Result<Reach> {
 
 impl Peer {
     /// Starts it, in a folder of its own, and writes its volume through.
-    pub fn start(&self, folder: &Path, disks: &mut Disks, size: u64) -> anyhow::Result<Target> {
+    pub fn start(
+        &self,
+        folder: &Path,
+        disks: &mut Disks,
+        arguments: &Arguments,
+        network: Option<&Network>,
+    ) -> anyhow::Result<Target> {
+        let size = arguments.size;
         let own = folder.join(&self.name).with_extension("d");
         std::fs::create_dir(&own).with_context(|| format!("cannot make {}", own.display()))?;
         let mut command = Command::new("sh");
         command.arg("-c").arg(&self.command).current_dir(&own).env("BENCH_SIZE", size.to_string());
         let paths: Vec<String> =
-            disks.create_three(&self.name, size)?.iter().map(|path| path.display().to_string()).collect();
+            disks.create_all(&self.name, disks.volumes * size)?.iter().map(|path| path.display().to_string()).collect();
         command.env("BENCH_DEVICES", paths.join(" "));
+        if let Some(network) = network {
+            let hosts = Vec::from_iter(network.hosts.iter().map(ToString::to_string)).join(" ");
+            command.env("BENCH_HOSTS", hosts).env("BENCH_COPIES", arguments.copies.to_string());
+        }
         let program = Program::start(&self.name, &mut command, folder)?;
         let first_line = |program: &Program| {
             let printed = program.printed()?;

@@ -31,8 +31,18 @@ pub fn table(head: &[String], rows: impl Iterator<Item = Vec<String>>) -> String
 }
 
 /// Columns of what requests cost; system calls come behind them.
-const HEAD: [&str; 9] =
-    ["cell", "target", "cpu us", "fio's cpu us", "switches", "written", "later cpu us", "later written", "wear"];
+const HEAD: [&str; 10] = [
+    "cell",
+    "target",
+    "cpu us",
+    "fio's cpu us",
+    "switches",
+    "written",
+    "later cpu us",
+    "later written",
+    "wear",
+    "link bytes",
+];
 
 fn figure(value: Option<f64>, digits: usize) -> String {
     value.map_or("-".to_owned(), |value| format!("{value:.digits$}"))
@@ -53,7 +63,7 @@ impl Results {
     /// For people.
     pub fn text(&self) -> String {
         let about = self.targets.iter().map(|(name, about)| format!("{name}: {about}"));
-        let about = about.chain([format!("A TCP ping-pong between two processors takes {:.0} us.", self.ping_pong_us)]);
+        let about = about.chain([format!("A TCP ping-pong takes {:.0} us.", self.ping_pong_us)]);
         let mut blocks = vec![about.collect::<Vec<_>>().join("\n")];
         if !self.cells.is_empty() {
             blocks.push(self.speed());
@@ -99,6 +109,7 @@ impl Results {
             line.push(figure(row.later.map(|later| later.cpu_us), 1));
             line.push(figure(row.later.map(|later| later.written), 2));
             line.push(figure(row.wear, 2));
+            line.push(figure(row.link_bytes, 0));
             line.extend(with_calls.then(|| row.calls.as_ref().map_or("-".to_owned(), |calls| parts(calls, ""))));
             line
         });
@@ -133,6 +144,7 @@ impl Results {
                 "later_cpu_us_per_request": row.later.map(|later| later.cpu_us),
                 "later_device_bytes_per_byte": row.later.map(|later| later.written),
                 "wear_bytes_per_byte": row.wear,
+                "link_bytes_per_request": row.link_bytes,
                 "system_calls_per_request": row.calls,
             })
         });
@@ -167,6 +179,7 @@ mod tests {
             ratios: BTreeMap::from([("raw".to_owned(), 0.5)]),
             p99_ratios: BTreeMap::from([("raw".to_owned(), 3.0)]),
             wear: Some(3.75),
+            link_bytes: Some(8400.0),
             steal: 0.0,
             p50_us: 10.0,
             p99_us: 20.0,
@@ -197,6 +210,7 @@ mod tests {
     fn programs_get_the_same_figures() {
         let json = results(false).json();
         assert_eq!(json["cells"][0]["cpu_us_per_request"]["sds"], 4.0);
+        assert_eq!(json["cells"][0]["link_bytes_per_request"], 8400.0);
         assert_eq!(json["cells"][0]["ratio_to"]["raw"], 0.5);
         assert_eq!(json["cells"][0]["system_calls_per_request"], Value::Null);
         assert_eq!(json["idle"][0]["cpu_percent"]["sdc"], 0.4);

@@ -6,7 +6,7 @@ use super::turn::{Later, Share, Turn};
 use crate::median::median;
 
 /// Ashlar's targets. Every target is compared to all the others.
-const OURS: [&str; 2] = ["ashlar", "library"];
+const OURS: [&str; 4] = ["ashlar", "library", "striped", "local"];
 
 /// What is typical, and how far turns lie apart.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -34,6 +34,7 @@ pub struct Row {
     pub written: Option<f64>,
     pub later: Option<Later>,
     pub wear: Option<f64>,
+    pub link_bytes: Option<f64>,
     /// System calls for each request, by program, if they were counted.
     pub calls: Option<BTreeMap<String, f64>>,
 }
@@ -91,6 +92,7 @@ fn row(own: &Rounds, all: &[Rounds]) -> Row {
         written: written.map(median),
         later,
         wear: own.turns.iter().map(|turn| turn.wear).collect::<Option<Vec<f64>>>().map(median),
+        link_bytes: own.turns.iter().map(|turn| turn.link_bytes).collect::<Option<Vec<f64>>>().map(median),
         calls: own.calls.clone(),
     }
 }
@@ -111,6 +113,8 @@ mod tests {
             later: None,
             data_bytes: 0,
             wear: None,
+            requests: 1,
+            link_bytes: None,
         };
         Rounds { target: target.to_owned(), turns: rates.iter().map(turn).collect(), calls: None }
     }

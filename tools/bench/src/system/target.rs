@@ -5,10 +5,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::ashlar::System;
 use super::cell::{Cell, THROUGH, cell};
+use super::converged;
 use super::database::Database;
 use super::interrupt;
 use super::job::{Extent, Outcome, Reach, arguments, file_arguments, outcome};
@@ -45,6 +46,21 @@ pub enum Workers {
 impl Workers {
     pub fn system(&self) -> Option<&System> {
         if let Self::System { system, .. } = self { Some(system) } else { None }
+    }
+
+    /// Fails unless all copies are in sync, and a local volume is on its host. A figure with a missing copy would flatter.
+    pub fn check_copies(&self) -> anyhow::Result<()> {
+        match self {
+            Self::System { system, volume, .. } => {
+                ensure!(system.is_whole()?, "some copies are not in sync");
+                ensure!(*volume != "local" || converged::is_local(system)?, "the volume has left its host");
+                Ok(())
+            }
+            Self::Peer(_, folder) if folder.join("in-sync").exists() => {
+                answer(Command::new(folder.join("in-sync")).current_dir(folder)).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// `verb` is `add` or `remove`.
@@ -141,6 +157,7 @@ impl Target {
         };
         let arguments = match &self.sender {
             Sender::Fio(reach) => arguments(cell, reach, size, extent),
+            Sender::Files(mount) if cell.is_cold => return mount.read_cold(cell, size).with_context(context),
             Sender::Files(mount) => file_arguments(cell, &mount.point, size, seconds),
             Sender::Library(library) => return library.run(cell, size, extent).with_context(context),
             Sender::Nvme(host) => return host.run(cell, size, extent).with_context(context),

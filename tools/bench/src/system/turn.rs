@@ -46,6 +46,10 @@ pub struct Turn {
     pub data_bytes: u64,
     /// Bytes for each of these that the devices themselves have counted, until the target was at rest.
     pub wear: Option<f64>,
+    /// Requests that were answered.
+    pub requests: u64,
+    /// Bytes that the hosts have sent to each other for each of these, until the target was at rest.
+    pub link_bytes: Option<f64>,
 }
 
 /// Bytes that all of them had written, if the kernel tells it of each.
@@ -81,6 +85,8 @@ impl Turn {
                 .map(|written| Later { cpu_us: later_cpu_ns as f64 / 1e3 / requests, written: written / bytes }),
             data_bytes,
             wear: None,
+            requests: outcome.requests.max(1),
+            link_bytes: None,
         }
     }
 
