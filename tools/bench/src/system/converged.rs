@@ -84,10 +84,10 @@ pub fn is_local(system: &System) -> anyhow::Result<bool> {
 fn wait_until_local(system: &System) -> anyhow::Result<()> {
     eprintln!("waiting until the local volume is on its host");
     let began = Instant::now();
-    while !is_local(system)? {
+    while !(is_local(system)? && system.is_whole()?) {
         interrupt::check()?;
         ensure!(began.elapsed() < FOLLOWING_TIMEOUT, "{}", system.scli(&["volume", "where", "local"])?);
         std::thread::sleep(Duration::from_millis(500));
     }
-    system.scli(&["wait", "healthy"]).map(drop)
+    Ok(())
 }
