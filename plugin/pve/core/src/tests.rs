@@ -217,7 +217,7 @@ fn with_template() -> World {
     let mut world = World::new();
     let pool = json!({
         "pool": { "id": 4, "name": "pool1", "protection_domain": 1, "copies": 2, "min_isr": 1, "pg_count": 1, "placement_version": 1 },
-        "capacity_bytes": 1_u64 << 40, "free_bytes": 1_u64 << 40, "provisioned_bytes": 0,
+        "capacity_bytes": 1_u64 << 40, "used_bytes": 0, "healthy_pgs": 1, "degraded_pgs": 0, "dark_pgs": 0, "rebuild_chunks_left": 0,
     });
     world.view.storage_pools.push(serde_json::from_value(pool).unwrap());
     world.view.volumes = vec![Volume { first_group: Some(65_536), ..volume(DISK.0, "pve.base-100-disk-0") }];

@@ -39,6 +39,9 @@ pub fn start(
     up.extend(with_nvme.then(|| "--nvme=1".to_owned()));
     system.ask(&up)?;
     let network = Network::connect(hosts(&system)?, delay_us, mbit, scratch)?;
+    // Older connections would keep the small packets of the bridge, while those of a peer get large ones.
+    system.ask(&["kill", "all"])?;
+    system.ask(&["start", "all"])?;
     system.scli(&["volume", "add", "--name", "local", "--size", &format!("{size}B"), "--layout", "local"])?;
     system.scli(&["volume", "map", "local", "--sdc", DAEMON])?;
     wait_until_local(&system)?;

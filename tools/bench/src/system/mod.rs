@@ -194,6 +194,22 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         cells: vec![],
         idle: vec![],
     };
+    let measured = measure_all(&rig, [cells, file_cells, database_cells], (&dev, with_calls), &mut results);
+    // What was measured before a failure may have taken many minutes.
+    if measured.is_ok() || !results.cells.is_empty() {
+        show(format, &results.text(), &results.json())?;
+    }
+    measured
+}
+
+/// The cells on block devices come first, because file systems and databases overwrite the volumes.
+fn measure_all(
+    rig: &Rig<'_>,
+    [cells, file_cells, database_cells]: [Vec<Cell>; 3],
+    (dev, with_calls): (&Path, bool),
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let Rig { arguments, scratch, systems: targets, .. } = *rig;
     for cell in cells {
         results.cells.push((cell, rig.measure(&cell, targets, with_calls)?));
     }
@@ -203,22 +219,22 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     }
     let (size, holder) = (arguments.size, dev.with_file_name("sdc-hold"));
     for (cell, filesystem) in file_cells.into_iter().filter_map(|cell| Some((cell, cell.file_system()?))) {
-        let mounted = on_exports(targets, scratch.path(), |name, export| {
-            let mount = Mount::new(name, export, (filesystem, size), &holder, scratch.path())?;
+        let mounted = on_exports(targets, scratch, |name, export| {
+            let mount = Mount::new(name, export, (filesystem, size), &holder, scratch)?;
             Ok(Sender::Files(Box::new(if cell.is_cold { mount.with_files(&cell, size)? } else { mount })))
         })?;
         results.cells.push((cell, rig.measure(&cell, &mounted, false)?));
     }
     for cells in database_cells.chunk_by(|one, next| one.is_cold == next.is_cold) {
-        let databases = on_exports(targets, scratch.path(), |name, export| {
-            let database = Database::start(name, export, (size, cells[0].is_cold), &holder, scratch.path())?;
+        let databases = on_exports(targets, scratch, |name, export| {
+            let database = Database::start(name, export, (size, cells[0].is_cold), &holder, scratch)?;
             Ok(Sender::Database(Box::new(database)))
         })?;
         for cell in cells {
             results.cells.push((*cell, rig.measure(cell, &databases, false)?));
         }
     }
-    show(format, &results.text(), &results.json())
+    Ok(())
 }
 
 fn show(format: Format, table: &str, json: &serde_json::Value) -> anyhow::Result<()> {

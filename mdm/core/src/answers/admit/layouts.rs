@@ -47,9 +47,11 @@ mod tests {
     use mdm_api::coding::{CodingChoice, CodingCommand};
     use mdm_api::command::CommandAnswer;
     use mdm_api::control::PeerRole;
+    use mdm_api::layout::{BAND_BYTES_MIN, TREE_GROUPS};
 
     use super::*;
     use crate::answers::admit::by_servers;
+    use crate::replicated::limits::LOCAL_COPIES_MAX;
     use crate::testing::{GIB, Live, World, local_volume};
 
     fn set_default(layout: LayoutKind) -> Admin {
@@ -98,12 +100,13 @@ mod tests {
         live.world.admin(set_default(LayoutKind::Local)).unwrap();
         let admitted_early = by_servers(&live.world.state, &live.observed, plain("early")).unwrap();
         assert!(matches!(admitted_early, Admin::AddLocalVolume { .. }));
-        for (number, size_bytes) in (0..).zip([128 * GIB; 64]) {
-            if live.world.admin(local_volume(&format!("v{number}"), size_bytes / 4, None)).is_err() {
-                break;
+        for number in 0..LOCAL_COPIES_MAX / TREE_GROUPS as usize {
+            let mut wide = local_volume(&format!("v{number}"), GIB / 4, None);
+            if let Admin::AddLocalVolume { band_bytes_max, .. } = &mut wide {
+                *band_bytes_max = Some(BAND_BYTES_MIN);
             }
+            live.world.admin(wide).unwrap();
         }
-        while live.world.admin(local_volume(&format!("w{}", live.world.state.volumes.len()), GIB, None)).is_ok() {}
         assert_eq!(layout_after(&mut live, admitted_early), LayoutKind::Striped);
         assert_eq!(layout_after(&mut live, plain("late")), LayoutKind::Striped);
     }
