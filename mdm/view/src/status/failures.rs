@@ -79,6 +79,10 @@ fn any_server(view: &SystemView) -> String {
         _ if pool.pool.scheme().is_some() => format!(
             "Any one server can fail. Its shards are then missing until it is back: pool {name} has no spare server for them."
         ),
+        // Shards remain for a while after erasure coding is switched off.
+        _ if pool.pool.extra.coding.is_some() => format!(
+            "Any one server can fail. Its copies or shards are then missing until it is back: pool {name} has no spare server for them."
+        ),
         _ => format!(
             "Any one server can fail. Its copies are then missing until it is back: pool {name} has only as many working servers as copies."
         ),

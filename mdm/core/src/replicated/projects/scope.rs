@@ -54,7 +54,10 @@ fn is_own_job(state: &State, project: &str, command: &Admin) -> bool {
     };
     match command {
         Admin::StartJob { .. } | Admin::CancelJob { .. } if !state.follows(Feature::LocalVolumes) => false,
-        Admin::CancelJob { job } => job.0.parse().ok().and_then(|id| state.jobs.get(&id)).is_some_and(is_own),
+        Admin::CancelJob { job: named } => {
+            let by_id = named.0.parse().ok().and_then(|id| state.jobs.get(&id));
+            by_id.or_else(|| state.active_jobs().find(|job| state.is_job_of(job, named))).is_some_and(is_own)
+        }
         _ => true,
     }
 }
@@ -66,6 +69,7 @@ pub fn check_query(state: &State, project: &str, query: &Query) -> Result<(), Co
         Query::System | Query::SystemSince(_) | Query::Cluster | Query::Scope | Query::Audit(_) | Query::Protection => {
             Ok(())
         }
+        Query::Job(id) if state.jobs.get(id).is_some_and(|job| state.is_in_project(job.volume, project)) => Ok(()),
         Query::WhySlow(volume) => find_own(state, project, volume).map(drop),
         _ => Err(outside_project(project)),
     }

@@ -11,7 +11,7 @@ use mdm_api::model::{AccessMode, DOCKER_NAME_LABEL, LOCK_LABEL, MOVE_LABEL, User
 use mdm_api::policy::POLICY_SNAPSHOT_LABEL;
 use mdm_api::project::Amount;
 
-use super::DEPARTURES_MAX;
+use super::{DEPARTURES_MAX, check_query};
 use crate::Command;
 use crate::answers::projects::volumes_since;
 use crate::replicated::jobs::site::Site;
@@ -179,6 +179,9 @@ fn a_project_converts_its_volumes_within_their_pool_and_cancels_only_such_jobs()
     };
     assert_eq!(code(ask(&mut site, convert(Some("fast")))), ErrorCode::PermissionDenied);
     ask(&mut site, convert(None)).unwrap();
+    let follow = mdm_api::command::Query::Job(*site.state().jobs.keys().last().unwrap());
+    assert_eq!(["web", "other"].map(|name| check_query(site.state(), name, &follow).is_ok()), [true, false]);
+    ask(&mut site, Admin::CancelJob { job: "db".into() }).unwrap();
     cancel_last(&mut site).unwrap();
     site.pass(10);
     let backup = JobOrder::Backup { volume: "db".into(), store: "nas".to_owned(), keep: None, is_new_store: false };

@@ -326,13 +326,16 @@ impl State {
         }
     }
 
-    pub(super) fn cancel_job(&mut self, reference: &ObjectRef, at_s: u64) -> CommandResult {
+    /// True if the reference means the job's volume, or one that moves with it.
+    pub(crate) fn is_job_of(&self, job: &Job, reference: &ObjectRef) -> bool {
         let volume = self.find_volume(reference).ok().map(|volume| volume.id);
-        let is_of_volume = |job: &&Job| {
-            job.volume_name == reference.0
-                || Some(job.volume) == volume
-                || job.parts().iter().any(|part| Some(part.volume) == volume)
-        };
+        job.volume_name == reference.0
+            || Some(job.volume) == volume
+            || job.parts().iter().any(|part| Some(part.volume) == volume)
+    }
+
+    pub(super) fn cancel_job(&mut self, reference: &ObjectRef, at_s: u64) -> CommandResult {
+        let is_of_volume = |job: &&Job| self.is_job_of(job, reference);
         let failed = self.jobs.values().rev().filter(|job| job.open_failure(at_s).is_some());
         let by_id = reference.0.parse().ok().and_then(|id| self.jobs.get(&id));
         let found = by_id.or_else(|| self.active_jobs().chain(failed).find(is_of_volume));
