@@ -2,13 +2,19 @@
 
 use 5.036;
 
-use List::Util qw(all uniq);
+use List::Util qw(all);
 use Site;
 use Test::More;
 
 my @nodes = qw(pve1 pve2 pve3);
 
 my sub shown ($volid) { return scli('volume', 'show', volume_of($volid)) }
+
+# The local ones among these clones that no job has given data of their own.
+my sub dependent (@clones) {
+    my %is_flattened = map { $_->{volume} => 1 } grep { $_->{kind} eq 'flatten' && $_->{state} eq 'done' } @{ scli('job', 'list') };
+    return [grep { shown($_)->{layout} eq 'local' && !$is_flattened{ volume_of($_) } } @clones];
+}
 
 my sub written_disk ($vmid) {
     set_guest($vmid, 'pve1');
@@ -41,8 +47,7 @@ my sub have_data ($text, @clones) {
     my $base = call(pve1 => 'vdisk_create_base', written_disk(800));
     my @clones = clones_of($base, 801);
     await_striped($base);
-    my @local_trees = map { $_->{vtree} } grep { $_->{layout} eq 'local' } map { shown($_) } @clones;
-    is(scalar @local_trees, scalar(uniq @local_trees), 'clones that follow at once share no local data');
+    is_deeply(dependent(@clones), [], 'clones that follow at once share no local data');
     have_data('template 800', @clones);
     my @late = clones_of($base, 811);
     is_deeply([map { shown($_)->{layout} } @late], [('striped') x 3], 'later clones are striped');
@@ -54,11 +59,11 @@ my sub have_data ($text, @clones) {
     run('scli', 'volume', 'rename', volume_of($disk), '--new-name', 'pve.base-820-disk-0');
     my $base = 'ashlar:base-820-disk-0';
     my @clones = clones_of($base, 821);
-    is(scalar(uniq map { shown($_)->{vtree} } $base, @clones), 1, 'early clones share the local data of their template');
+    is_deeply(dependent(@clones), \@clones, 'early clones share the local data of their template');
     call(pve2 => 'storage_info');
     call($nodes[$_] => 'volume_snapshot', $clones[$_], 'now') for keys @nodes;
     await_striped($base);
-    is(scalar(uniq map { shown($_)->{vtree} } $base, @clones), 4, 'they get their own, and then the template is striped');
+    is_deeply(dependent(@clones), [], 'they get their own, and then the template is striped');
     have_data('template 820', @clones);
 }
 done_testing;

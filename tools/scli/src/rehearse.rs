@@ -65,6 +65,9 @@ pub fn command() -> Command {
 pub async fn run(matches: &ArgMatches, given: &ArgMatches) -> anyhow::Result<Outcome> {
     let session = Session::open(matches)?;
     let view = ask::system_view(&session).await?;
+    if let Some(project) = &view.scope {
+        bail!(mdm_api::project::outside_project(project));
+    }
     let host = Host::find(&view)?;
     let sds = match choose(&session, &view, given.get_one::<String>("sds").map(String::as_str)).await? {
         Ok(sds) => sds,

@@ -33,7 +33,7 @@ impl Verb {
         match (self.noun, self.verb) {
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
-            ("volume", "where" | "move" | "flatten" | "backup") => false,
+            ("volume", "where" | "move" | "backup") => false,
             ("volume" | "snapshot" | "share" | "trash" | "protection" | "status", _)
             | (
                 "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"

@@ -26,7 +26,7 @@ mod motion;
 pub mod nbd;
 pub mod netlink;
 mod pace;
-mod patience;
+mod resends;
 pub(crate) mod reservation;
 pub(crate) mod shutdown;
 pub mod state;
@@ -48,7 +48,7 @@ use failures::Failures;
 use links::{Links, Named};
 use motion::Motion;
 pub use pace::Pace;
-use patience::{Late, Patience};
+use resends::{Late, Resends};
 pub use state::Mechanism;
 use state::{Record, Records};
 
@@ -273,15 +273,15 @@ impl Attacher {
         }
         let events = netlink::DeadLinks::open().map_err(failed("cannot listen to nbd events"))?;
         let mut dead = self.blocking(Inner::kernel_devices).await?;
-        let mut patience = Patience::new(dead.clone());
+        let mut resends = Resends::new(dead.clone());
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         loop {
             if Instant::now() >= next_check {
-                let orders = patience.check(self.blocking(Inner::motions).await?);
+                let orders = resends.check(self.blocking(Inner::motions).await?);
                 dead.extend(orders.iter().filter(|(_, late)| **late == Late::Resent).map(|(index, _)| *index));
                 if !orders.is_empty() {
                     let awaited = self.blocking(move |inner| inner.treat_late_requests(&orders)).await?;
-                    awaited.into_iter().for_each(|index| patience.note_awaited(index));
+                    awaited.into_iter().for_each(|index| resends.note_awaited(index));
                 }
                 next_check = Instant::now() + CHECK_INTERVAL;
             }

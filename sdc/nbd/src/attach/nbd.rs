@@ -4,7 +4,7 @@
 //! sent again by the kernel when its time-out fires ([`TIMEOUT_S`]), later ones as soon as there are new sockets. With the
 //! daemon away for more than 24 hours the device fails.
 //!
-//! The kernel waits for a slow device, and resends to one that stands still ([`super::patience`]). So some request must be answered
+//! The kernel waits for a slow device, and resends to one that stands still ([`super::resends`]). So some request must be answered
 //! within each time-out. The kernel is not offered zeroing that keeps its space, which is as slow as writing and has no upper bound; it
 //! writes the zeros itself. Discards have a bound, and so has what is in flight under a limit ([`super::pace`]).
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::device_setup::{Bound, begin_set_up, set_up};
 use super::netlink::{Nbd, TIMEOUT_S};
 use super::pace::Pace;
-use super::patience::Late;
+use super::resends::Late;
 use super::state::{Mechanism, Record, Records};
 use super::{AttachConfig, AttachError, VolumeSpec, failed, motion};
 use crate::client::{Client, ClientError, ExportInfo};

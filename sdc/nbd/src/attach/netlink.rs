@@ -19,7 +19,7 @@ use std::os::unix::net::UnixStream;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 use tokio::io::unix::AsyncFd;
 
-use super::patience::Late;
+use super::resends::Late;
 
 const NETLINK_GENERIC: u32 = 16;
 const NLMSG_ERROR: u16 = 2;

@@ -3,15 +3,13 @@
 //! Each host has one full-duplex link. A packet waits for its sender's link, and then for its receiver's. No packet is dropped.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rustix::event::{PollFd, PollFlags, poll};
+use tappers::{Interface, Tun};
 
 use super::hosts::Host;
 
@@ -84,7 +82,7 @@ impl Switch {
 /// Creates the devices, prints a line, and carries packets until it is ended.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let hosts = &arguments.hosts;
-    let devices = hosts.iter().map(|host| host.inside(create_device)).collect::<anyhow::Result<Vec<File>>>()?;
+    let devices = hosts.iter().map(|host| host.inside(create_device)).collect::<anyhow::Result<Vec<Tun>>>()?;
     rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN))?;
     daemon::printing::print("ready\n")?;
     let mut switch = Switch::new(hosts.len(), Duration::from_micros(arguments.delay_us), arguments.mbit.max(1));
@@ -92,13 +90,13 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let (began, mut buffer) = (Instant::now(), vec![0; MTU]);
     loop {
         while let Some((to, packet)) = switch.next_due(began.elapsed()) {
-            (&devices[to]).write_all(&packet).context("cannot deliver a packet")?;
+            devices[to].send(&packet).context("cannot deliver a packet")?;
         }
         let timeout = switch.wakes_at().map(|at| at.saturating_sub(began.elapsed()).try_into()).transpose()?;
         poll(&mut watched, timeout.as_ref())?;
         for from in (0..hosts.len()).filter(|at| !watched[*at].revents().is_empty()) {
             loop {
-                let packet = match (&devices[from]).read(&mut buffer) {
+                let packet = match devices[from].recv(&mut buffer) {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     length => &buffer[..length.context("cannot take a packet")?],
                 };
@@ -111,18 +109,12 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
 }
 
-/// A TUN device in the namespace of this thread. It goes when the file is closed.
-#[expect(unsafe_code, reason = "the kernel creates such a device by an ioctl")]
-fn create_device() -> anyhow::Result<File> {
-    let file = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun");
-    let file = file.context("cannot open /dev/net/tun")?;
-    let ifr_name = std::array::from_fn(|at| DEVICE.as_bytes().get(at).map_or(0, |byte| *byte as libc::c_char));
-    let ifr_ifru = libc::__c_anonymous_ifr_ifru { ifru_flags: (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short };
-    let mut request = libc::ifreq { ifr_name, ifr_ifru };
-    // SAFETY: the file is open, and TUNSETIFF takes a pointer to an `ifreq`, which outlives the call.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
-    ensure!(result == 0, "cannot create the device {DEVICE}: {}", std::io::Error::last_os_error());
-    Ok(file)
+/// A TUN device in the namespace of this thread. It goes when it is dropped.
+fn create_device() -> anyhow::Result<Tun> {
+    let mut device =
+        Tun::new_named(Interface::new(DEVICE)?).with_context(|| format!("cannot create the device {DEVICE}"))?;
+    device.set_nonblocking(true)?;
+    Ok(device)
 }
 
 #[cfg(test)]

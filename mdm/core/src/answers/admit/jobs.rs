@@ -1,6 +1,6 @@
 //! The leader's checks of new jobs, and of commands that meet a policy's snapshot.
 
-use mdm_api::command::{AdminCommand as Admin, ObjectRef};
+use mdm_api::command::{AdminCommand as Admin, ObjectRef, VolumeUse};
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
@@ -18,7 +18,7 @@ use crate::observed::volume_use::volume_use;
 use crate::replicated::names::client_name;
 use crate::{Observed, State};
 
-/// Refuses a move that the volume's client cannot complete, or for which the pool has no space.
+/// Refuses a move that the volume's client cannot complete, and a move or a flatten for which the pool has no space.
 pub(super) fn check_move(
     state: &State,
     observed: &Observed,
@@ -27,6 +27,7 @@ pub(super) fn check_move(
 ) -> Result<(), CommandError> {
     let moved = footprint.volumes.iter().find(|subject| matches!(subject.usage, Use::Move | Use::Flatten));
     let moved = moved.and_then(|subject| state.find_subject(subject));
+    let is_flatten = matches!(command, Admin::StartJob { order: JobOrder::Flatten { .. }, .. });
     let Some(volume) = moved.filter(|own| state.move_of(own.id).is_none()) else { return Ok(()) };
     let mut is_conversion = false;
     if let Admin::StartJob { order: JobOrder::Convert { layout, .. }, sdc } = command {
@@ -36,23 +37,24 @@ pub(super) fn check_move(
         }
     }
     let pool = footprint.new_volume.flatten().map_or(state.pools.get(&volume.pool), |pool| state.find_pool(pool).ok());
-    let Some(pool) = pool.filter(|pool| pool.id != volume.pool || is_conversion) else { return Ok(()) };
+    let Some(pool) = pool.filter(|pool| pool.id != volume.pool || is_conversion || is_flatten) else { return Ok(()) };
     let survey = Survey::of(state, observed);
     let mut room = room(&survey, pool);
     room.free_bytes += trash_bytes(state, observed, &survey, pool);
-    let needed =
-        volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, |own| own.tree_bytes);
-    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree);
+    let copied = |own: VolumeUse| if is_flatten { own.own_bytes + own.shared_bytes } else { own.tree_bytes };
+    let needed = volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, copied);
+    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree && (!is_flatten || own.id == volume.id));
     let reserved: u64 = thick.map(|own| own.size_bytes).sum();
     let needed = needed + reserved;
     // The log refuses a pool without devices, in better words.
     if room.capacity_bytes > 0 && needed > room.free_bytes {
         let (name, free) = (&pool.name, size(room.free_bytes));
-        let message = format!("The move needs {}, but storage pool '{name}' has {free} free", size(needed));
+        let job = if is_flatten { "flatten" } else { "move" };
+        let message = format!("The {job} needs {}, but storage pool '{name}' has {free} free", size(needed));
         let remedy = if reserved > 0 {
             "a thick volume needs space for its data and for its size: make it thin for the move, or add devices to that pool"
         } else {
-            "add devices to that pool, or remove snapshots of the volume"
+            "add devices to that pool, or remove volumes or snapshots"
         };
         return refuse(ErrorCode::VolumeTooLarge, message, remedy);
     }
@@ -109,4 +111,35 @@ pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
     let source = |volume: &Volume| state.volumes.get(&volume.snapshot_origin()?.volume);
     let mut volumes = named.filter_map(|subject| state.find_subject(subject));
     volumes.any(|volume| is_busy(volume) || source(volume).is_some_and(is_busy))
+}
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::command::NewSnapshot;
+    use mdm_api::control::LayerUse;
+    use mdm_api::epoch::SnapSeq;
+
+    use super::*;
+    use crate::answers::admit::by_servers;
+    use crate::testing::{GIB, Live, World};
+
+    #[test]
+    fn a_flatten_whose_copy_would_not_fit_is_refused() {
+        for (group_bytes, fits) in [(GIB / 16, true), (GIB / 3, false)] {
+            let mut live = Live::new(World::new(3, 1, 2, 16));
+            let volume = live.world.add_volume("db", 2 * GIB);
+            let snapshots =
+                vec![NewSnapshot { volume: "db".into(), name: "test".to_owned(), labels: Default::default() }];
+            live.world.admin(Admin::AddSnapshots { snapshots, is_clone: true, is_read_only: false }).unwrap();
+            live.group_bytes = Some(group_bytes);
+            live.pass(3000);
+            let layer = (live.world.state.volumes[&volume].vtree, SnapSeq(0));
+            for sds in live.world.state.sds().keys() {
+                live.observed.layers.note(*sds, &LayerUse { from: layer, bytes: vec![(layer, GIB)], is_end: true });
+            }
+            let flatten = Admin::StartJob { order: JobOrder::Flatten { volume: "test".into() }, sdc: None };
+            let refusal = by_servers(&live.world.state, &live.observed, flatten).err().map(|error| error.code);
+            assert_eq!(refusal, (!fits).then_some(ErrorCode::VolumeTooLarge));
+        }
+    }
 }

@@ -13,7 +13,7 @@ use mdm_api::project::{Amount, outside_project};
 use mdm_api::text::size;
 
 use crate::State;
-use crate::replicated::jobs::{Details, Job};
+use crate::replicated::jobs::{Details, Job, Outcome};
 use crate::replicated::state::resolve::volume_not_found;
 
 /// Refuses a command that reaches beyond the project. The leader checks this before all else, and the log again.
@@ -56,7 +56,14 @@ fn is_own_job(state: &State, project: &str, command: &Admin) -> bool {
         Admin::StartJob { .. } | Admin::CancelJob { .. } if !state.follows(Feature::LocalVolumes) => false,
         Admin::CancelJob { job: named } => {
             let by_id = named.0.parse().ok().and_then(|id| state.jobs.get(&id));
-            by_id.or_else(|| state.active_jobs().find(|job| state.is_job_of(job, named))).is_some_and(is_own)
+            let mut failed = state.jobs.values().filter(|job| matches!(job.outcome, Some(Outcome::Failed { .. })));
+            match by_id.or_else(|| state.active_jobs().find(|job| state.is_job_of(job, named))) {
+                Some(job) => is_own(job),
+                None => {
+                    find_own(state, project, named).is_ok()
+                        && failed.all(|job| !state.is_job_of(job, named) || is_own(job))
+                }
+            }
         }
         _ => true,
     }

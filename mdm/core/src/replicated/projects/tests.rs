@@ -184,6 +184,7 @@ fn a_project_converts_its_volumes_within_their_pool_and_cancels_only_such_jobs()
     ask(&mut site, Admin::CancelJob { job: "db".into() }).unwrap();
     cancel_last(&mut site).unwrap();
     site.pass(10);
+    assert_eq!(code(ask(&mut site, Admin::CancelJob { job: "db".into() })), ErrorCode::NotFound);
     let backup = JobOrder::Backup { volume: "db".into(), store: "nas".to_owned(), keep: None, is_new_store: false };
     site.admin(start(backup)).unwrap();
     assert_eq!(code(cancel_last(&mut site)), ErrorCode::PermissionDenied);

@@ -19,13 +19,13 @@ pub enum Late {
 
 /// Follows the counters of all devices.
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct Resends {
     counters: BTreeMap<u32, Motion>,
     /// The devices that may have [`Late::Resent`].
     resending: BTreeSet<u32>,
 }
 
-impl Patience {
+impl Resends {
     /// An earlier process may have left these devices in either state.
     pub(super) fn new(adopted: BTreeSet<u32>) -> Self {
         Self { counters: BTreeMap::new(), resending: adopted }
@@ -58,26 +58,26 @@ impl Patience {
 mod tests {
     use super::*;
 
-    fn check(patience: &mut Patience, answered: u64, in_flight: u64) -> Option<Late> {
-        patience.check([(0, Motion { answered, in_flight })].into()).remove(&0)
+    fn check(resends: &mut Resends, answered: u64, in_flight: u64) -> Option<Late> {
+        resends.check([(0, Motion { answered, in_flight })].into()).remove(&0)
     }
 
     #[test]
     fn requests_are_resent_only_while_their_device_stands_still() {
-        let mut patience = Patience::new(BTreeSet::new());
+        let mut resends = Resends::new(BTreeSet::new());
         let orders = [(0, 128), (9, 128), (9, 128), (9, 128), (10, 128), (11, 128)]
-            .map(|(answered, in_flight)| check(&mut patience, answered, in_flight));
+            .map(|(answered, in_flight)| check(&mut resends, answered, in_flight));
         assert_eq!(
             orders,
             [None, None, Some(Late::Resent), Some(Late::Resent), Some(Late::Awaited), Some(Late::Awaited)]
         );
-        patience.note_awaited(0);
-        assert_eq!(check(&mut patience, 12, 0), None);
+        resends.note_awaited(0);
+        assert_eq!(check(&mut resends, 12, 0), None);
     }
 
     #[test]
     fn the_device_of_an_earlier_process_is_changed_when_it_is_used() {
-        let mut patience = Patience::new([0].into());
-        assert_eq!([5, 5, 6].map(|answered| check(&mut patience, answered, 0)), [None, None, Some(Late::Awaited)]);
+        let mut resends = Resends::new([0].into());
+        assert_eq!([5, 5, 6].map(|answered| check(&mut resends, answered, 0)), [None, None, Some(Late::Awaited)]);
     }
 }
