@@ -116,7 +116,7 @@ pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use mdm_api::command::NewSnapshot;
-    use mdm_api::control::LayerUse;
+    use mdm_api::control::{Heartbeat, LayerUse};
     use mdm_api::epoch::SnapSeq;
 
     use super::*;
@@ -131,12 +131,13 @@ mod tests {
             let snapshots =
                 vec![NewSnapshot { volume: "db".into(), name: "test".to_owned(), labels: Default::default() }];
             live.world.admin(Admin::AddSnapshots { snapshots, is_clone: true, is_read_only: false }).unwrap();
-            live.group_bytes = Some(group_bytes);
-            live.pass(3000);
             let layer = (live.world.state.volumes[&volume].vtree, SnapSeq(0));
             for sds in live.world.state.sds().keys() {
-                live.observed.layers.note(*sds, &LayerUse { from: layer, bytes: vec![(layer, GIB)], is_end: true });
+                let layers = Some(LayerUse { from: layer, bytes: vec![(layer, GIB)], is_end: true });
+                live.observed.heartbeat(live.now, Heartbeat { layers, ..live.world.heartbeat(*sds) }, 1200);
             }
+            live.group_bytes = Some(group_bytes);
+            live.pass(3000);
             let flatten = Admin::StartJob { order: JobOrder::Flatten { volume: "test".into() }, sdc: None };
             let refusal = by_servers(&live.world.state, &live.observed, flatten).err().map(|error| error.code);
             assert_eq!(refusal, (!fits).then_some(ErrorCode::VolumeTooLarge));
