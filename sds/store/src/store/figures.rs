@@ -292,6 +292,7 @@ impl Store {
             table.is_checkpointing(),
             self.space(),
         ) + &log.describe_tail()
+            + &self.removals.describe(&self.state)
     }
 
     /// The super block as last written or about to be.

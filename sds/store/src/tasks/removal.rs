@@ -94,6 +94,22 @@ impl Removals {
         self.single.len() as u64 + self.long.iter().map(|removal| removal.layers_left).sum::<u64>()
     }
 
+    /// What the first long removal waits for, for diagnosing a stall.
+    pub(crate) fn describe(&self, state: &State) -> String {
+        self.long.front().map_or_else(String::new, |removal| {
+            let active = next_layer(state, removal).and_then(|key| Some((key, state.table.layers().get(&key)?.active()?)));
+            format!(
+                "; removal of {}: forgets {}, blocks checkpoints {}, is being rewritten {}, may go on {}, next layer (busy, holds) {:?}",
+                removal.pg,
+                removal.set().is_none(),
+                removal.blocks_checkpoints(),
+                is_being_rewritten(state, removal),
+                state.may_remove_more(),
+                active.map(|(key, active)| (key, active.busy, active.holds)),
+            )
+        })
+    }
+
     /// Groups that are being forgotten. After an opening, [`sds_api::store::Request::ForgetPg`] waits for their end.
     pub(crate) fn groups_being_forgotten(&self) -> Vec<PgId> {
         self.long.iter().filter(|removal| removal.set().is_none()).map(|removal| removal.pg).collect()

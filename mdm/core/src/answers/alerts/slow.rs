@@ -104,6 +104,10 @@ pub(super) fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
     if let Some(lacking) = [&own.lacking, &own.rows.lacking].into_iter().find(|lacking| !lacking.remedies.is_empty()) {
         return best(&lacking.remedies);
     }
+    // No copying ends this wait (I46).
+    if crate::observed::kept::is_needed(facts.state, facts.view.observed, row.id) {
+        return vec![Remedy::DropKeptCopies { device: row.id }];
+    }
     let is_held = facts.state.pgs.with_shards_on(row.id).any(|record| record.config.extra.holds_shards);
     vec![end_of_hold(facts, own).filter(|_| is_held).map_or(remedy, |device| Remedy::DropKeptCopies { device })]
 }
