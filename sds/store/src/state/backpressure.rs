@@ -96,8 +96,8 @@ impl State {
 
     /// True if a long removal may go on. It leaves half of the dirty pages to the writes of clients.
     pub(crate) fn may_remove_more(&self) -> bool {
-        // Then the tail may be waiting for this very removal.
-        let is_needed = self.log.is_nearly_full() || self.work.waits_for_record();
+        // Then writes wait for the tail, and the tail may be waiting for this very removal.
+        let is_needed = self.log.is_nearly_full() || self.work.waits_for_record() || self.has_few_units();
         self.pages_waiting() < self.options.dirty_pages_max
             && (is_needed || self.space.units().quarantined() <= 2 * self.quarantine_max())
     }

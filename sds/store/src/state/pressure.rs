@@ -41,11 +41,16 @@ impl State {
         self.log.journal().tail() < self.demand.rotten_before()
     }
 
+    /// True if writes will soon wait for space, or do already.
+    pub(crate) fn has_few_units(&self) -> bool {
+        self.space.units().available() < self.space.units().total() / 8
+    }
+
     /// True if freed units should be made usable before anything else asks for a checkpoint.
     pub(crate) fn units_are_short(&self) -> bool {
         let quarantined = self.space.units().quarantined();
         let available = self.space.units().available();
-        let is_much = available < self.space.units().total() / 8 || quarantined > available / 2;
+        let is_much = self.has_few_units() || quarantined > available / 2;
         quarantined > 0 && (is_much || self.is_idle() && !self.work.is_packing() || self.is_draining())
     }
 
