@@ -168,6 +168,7 @@ impl World {
                 && !is_damaged_since(device, looked_at)
                 && !has_damaged_shards()
                 && !is_superseded()
+                && !self.committed_blocks(pg, *device).is_some_and(|committed| committed.good.contains(block))
         };
         if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
             return Err(format!("I46: {pg} has overwritten the last good copy of {block:?}, on {device}"));
@@ -194,15 +195,20 @@ impl World {
         Ok(())
     }
 
-    /// True if a suspect copy has the block only in an entry that it does not know to be committed. It applies no such entry.
+    /// What a running copy has without the entries that it does not know to be committed. It applies no such entry.
+    fn committed_blocks(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
+        let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
+        let (.., status) = replicas.find(|(own, at, _)| (*own, *at) == (pg, device))?;
+        let mut disk = self.slot_of(device)?.disk.duplicate();
+        Copy::open_without(&mut disk, |entry| entry.version.seq > status.committed).ok()?.blocks(pg).ok()
+    }
+
+    /// True if a suspect copy has the block only in an entry that it does not know to be committed.
     fn is_in_doubtful_entry(&self, pg: PgId, device: DeviceId, block: &Block) -> bool {
         let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
-        let suspect = replicas.find(|(own, at, status)| (*own, *at) == (pg, device) && status.suspect);
-        let Some(((.., status), slot)) = suspect.zip(self.slot_of(device)) else { return false };
-        let mut disk = slot.disk.duplicate();
-        let copy = Copy::open_without(&mut disk, |entry| entry.version.seq > status.committed);
-        self.plain_blocks_on(pg, device).is_some_and(|all| all.good.contains(block))
-            && copy.and_then(|mut copy| copy.blocks(pg)).is_ok_and(|committed| !committed.good.contains(block))
+        replicas.any(|(own, at, status)| (own, at) == (pg, device) && status.suspect)
+            && self.plain_blocks_on(pg, device).is_some_and(|all| all.good.contains(block))
+            && self.committed_blocks(pg, device).is_some_and(|committed| !committed.good.contains(block))
     }
 
     fn unused_good_copy(&self) -> Option<(PgId, (Block, DeviceId))> {
