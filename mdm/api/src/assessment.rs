@@ -7,6 +7,7 @@ use crate::capacity::is_default;
 use crate::command::SystemView;
 use crate::ids::{FaultSetId, MdmId, StoragePoolId, VolumeId};
 use crate::remedy::Remedy;
+use crate::zone::ZoneAssessment;
 
 /// The longest list in [`Assessment::critical_hosts`] and [`Assessment::critical_fault_sets`].
 pub const CRITICAL_HOSTS_MAX: usize = 5;
@@ -72,6 +73,9 @@ pub struct Assessment {
     /// Where there are such fault sets: the voting managers that share no host with a data server, so that their set is unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unplaced_managers: Vec<MdmId>,
+    /// All named zones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneAssessment>,
     /// How many devices with data count as working, although the leader has no recent report of them.
     #[serde(skip_serializing_if = "is_default")]
     pub unreported_devices: u64,

@@ -539,6 +539,8 @@ pub enum AdminCommand {
     Trash(TrashCommand),
     /// About volumes whose files several hosts use.
     Share(ShareCommand),
+    /// About named zones.
+    Zone(crate::zone::ZoneCommand),
 }
 
 impl DaemonCommand {
@@ -744,6 +746,8 @@ pub enum CommandAnswer {
     Opened { generation: AttachGeneration, fence_revision: Revision },
     /// A server was taken out: complete once it may be stopped.
     InMaintenance { sds: SdsId, until_s: u64 },
+    /// The same for all servers of a zone.
+    ZoneInMaintenance { servers: Vec<SdsId>, until_s: u64 },
     /// Snapshots are being taken, in the order in which they were asked for; complete once `cut` is none in all of them.
     Snapshots { taken: Revision, volumes: Vec<VolumeId> },
     /// The map of this revision has all effects of the command.

@@ -62,7 +62,7 @@ pub const CONTROL_VERSION_MIN: u16 = 12;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds
 /// of entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = Feature::LocalVolumes.log_rules();
+pub const LOG_RULES: u16 = Feature::Zones.log_rules();
 /// The rules that every member knows: those of release 0.5.0. A leader brings them in force before it logs anything else.
 pub const LOG_RULES_MIN: u16 = Feature::ErasureCoding.log_rules();
 
@@ -429,6 +429,9 @@ pub struct HeartbeatExtra {
     /// What a copy takes of the local groups that it leads, some at a time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub local_groups: Vec<(PgId, u64)>,
+    /// The servers that owe it a lease. That shows a lost link seconds before the connection ends.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub silent_peers: Vec<SdsId>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

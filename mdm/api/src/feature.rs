@@ -89,6 +89,8 @@ pub enum Feature {
     LocalVolumes,
     /// A data server asks for changes of many groups in one command.
     BatchedChanges,
+    /// Daemons have named zones, over which pools spread their copies. A pool can have four copies.
+    Zones,
 }
 
 impl Feature {
@@ -133,6 +135,7 @@ impl Feature {
             ExpiringDockerTokens => (34, [0, 6]),
             BackupSets => (35, [0, 6]),
             LocalVolumes | BatchedChanges => (36, [0, 6]),
+            Zones => (37, [0, 6]),
         }
     }
 

@@ -63,6 +63,10 @@ id!(
     FaultSetId
 );
 id!(
+    /// A named zone: a room or a site.
+    ZoneId
+);
+id!(
     /// A storage pool: devices of one protection domain under one policy.
     StoragePoolId
 );

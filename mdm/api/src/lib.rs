@@ -85,3 +85,4 @@ pub mod timing;
 pub mod trash;
 pub mod usage;
 pub mod verbs;
+pub mod zone;

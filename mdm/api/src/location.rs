@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{SdcId, SdsId, VtreeId};
+use crate::ids::{SdcId, SdsId, VtreeId, ZoneId};
 use crate::map::ClusterMap;
 use crate::model::Sds;
 use crate::text::span;
+use crate::zone::Zone;
 
 /// The most data servers of a [`Location`].
 pub const HOST_SERVERS_MAX: usize = 256;
@@ -15,6 +16,9 @@ pub const HOST_SERVERS_MAX: usize = 256;
 pub struct Location {
     /// The data servers that it reaches without the network.
     pub servers: Vec<SdsId>,
+    /// The named zone that the client was put into. The map has it, so it is not reported.
+    #[serde(skip)]
+    pub zone: Option<ZoneId>,
 }
 
 /// How far a data server is from a client; the nearest first.
@@ -22,7 +26,7 @@ pub struct Location {
 pub enum Distance {
     /// No network lies between them.
     SameHost,
-    /// It shares a fault set with a server of the client's host.
+    /// It is in the client's [`Zone`].
     SameZone,
     /// Any other one.
     Elsewhere,
@@ -34,6 +38,11 @@ impl Location {
         map.volumes().any(|volume| volume.is_local())
     }
 
+    /// True if the client with this map has any use for its location.
+    pub fn is_useful(map: &ClusterMap) -> bool {
+        Self::is_needed(map) || map.all_sds().any(|sds| sds.zone.is_some() || sds.fault_set.is_some())
+    }
+
     /// True if both are known to be one host.
     pub fn is_shared_with(&self, other: &Self) -> bool {
         self.servers.iter().any(|sds| other.servers.contains(sds))
@@ -41,10 +50,11 @@ impl Location {
 
     /// How far a server is from here. `find` looks up the servers of this host.
     pub fn distance<'a>(&self, server: &Sds, find: impl Fn(SdsId) -> Option<&'a Sds>) -> Distance {
-        let is_in_its_set = |own: &SdsId| find(*own).is_some_and(|own| own.fault_set == server.fault_set);
+        let zone = Zone::of(server);
+        let is_in_its_zone = |own: &SdsId| find(*own).is_some_and(|own| Zone::of(own) == zone);
         if self.servers.contains(&server.id) {
             Distance::SameHost
-        } else if server.fault_set.is_some() && self.servers.iter().any(is_in_its_set) {
+        } else if self.servers.iter().any(is_in_its_zone) || self.zone.map(Zone::Named) == Some(zone) {
             Distance::SameZone
         } else {
             Distance::Elsewhere

@@ -88,6 +88,7 @@ mod tests {
             name: format!("n{to}"),
             rescue_notes: None,
             takes_batches: false,
+            zones: Default::default(),
         })];
         MapWrite(MapDelta { from: Revision(from), to: Revision(to), changed, removed: Vec::new() }).to_bytes()
     }

@@ -16,7 +16,7 @@ use crate::erasure::Erasure;
 use crate::health::Media;
 use crate::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, JobId, KeyId, MdmId, ProcessIncarnation, ProtectionDomainId, SdcId,
-    SdsId, StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
+    SdsId, StoragePoolId, SystemId, UserId, VolumeId, VtreeId, ZoneId,
 };
 use crate::nvme::NvmeHost;
 use crate::protection::{Backups, Identity};
@@ -25,6 +25,7 @@ use crate::replication::{Part, Replica, ReplicaNotes};
 use crate::share::Share;
 use crate::slow::SlowMark;
 use crate::trash::Trashed;
+use crate::zone::Zones;
 
 /// The system itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +40,9 @@ pub struct System {
     /// All managers know [`crate::command::DaemonCommand::ChangePgs`].
     #[serde(default, skip_serializing_if = "Not::not")]
     pub takes_batches: bool,
+    /// Its named zones.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub zones: Zones,
 }
 
 /// What a member of the metadata manager's group does.
@@ -67,6 +71,9 @@ pub struct Mdm {
     pub store_id: u64,
     /// True once it votes; before, it is catching up.
     pub voter: bool,
+    /// Its named zone. Without one, it has the zone of its host's data servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<ZoneId>,
 }
 
 /// How data is protected on its way between clients and data servers, and between data servers. Each protects more than the
@@ -210,7 +217,7 @@ pub struct StoragePool {
     pub name: String,
     /// Its domain.
     pub protection_domain: ProtectionDomainId,
-    /// Copies of every block: 2 or 3.
+    /// Copies of every block: 2 to 4.
     pub copies: u8,
     /// Writes block while fewer replicas than this are in sync: 1 to `copies`.
     pub min_isr: u8,
@@ -269,12 +276,20 @@ pub struct PoolExtra {
     /// Set once the pool has had erasure coding, also after that was switched off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coding: Option<Coding>,
+    /// The most copies of a group that one zone should hold. Set while its devices are all in named zones, and in several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone_copies_max: Option<u8>,
 }
 
 impl StoragePool {
     /// The scheme of its new stripes. `None` if it only mirrors.
     pub fn scheme(&self) -> Option<Scheme> {
         Scheme::new(self.extra.coding?.data_shards, self.copies.checked_sub(1)?)
+    }
+
+    /// True if its groups keep enough copies for writes without any one zone, once they are spread over the zones.
+    pub fn outlives_a_zone(&self) -> bool {
+        self.extra.zone_copies_max.is_some_and(|most| self.copies.saturating_sub(most) >= self.min_isr)
     }
 
     /// How fast copies are made at present.
@@ -309,6 +324,9 @@ pub struct Sds {
     /// The addresses whose role is not [`AddressRole::All`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub address_roles: BTreeMap<String, AddressRole>,
+    /// Its named zone. All servers of a fault set have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<ZoneId>,
 }
 
 impl Sds {
@@ -433,6 +451,9 @@ pub struct Sdc {
     /// It is a replicator. Only replication groups map volumes to it.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_replicator: bool,
+    /// Its named zone. Without one, it has the zone of its host's data servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<ZoneId>,
 }
 
 /// What an [`Sdc`] is.

@@ -85,6 +85,12 @@ pub enum Mutant {
     IgnoreManagersInFaultSet,
     /// S4: a server is said to be rebuilt only where a whole fault set could be.
     NoRebuildWithinFaultSet,
+    /// I68: a zone keeps more copies of a group than the pool allows.
+    KeepZonesCrowded,
+    /// I68: a group with one copy waits for a lost zone for ever.
+    NoRebuildWithinZone,
+    /// I69: after a split, each primary drops the members in the other zone.
+    DivideGroupsInSplit,
     /// S4: a fault set is said to have space for the copies of its servers, however full it is.
     HealWithoutSpaceInFaultSet,
     /// S7: the remedy for a missing copy is to wait, although no device can take it.
@@ -268,6 +274,9 @@ impl Mutant {
         Self::NoCriticalFaultSets,
         Self::IgnoreManagersInFaultSet,
         Self::NoRebuildWithinFaultSet,
+        Self::KeepZonesCrowded,
+        Self::NoRebuildWithinZone,
+        Self::DivideGroupsInSplit,
         Self::HealWithoutSpaceInFaultSet,
         Self::WaitWithoutTarget,
         Self::TakeOverWithoutFence,

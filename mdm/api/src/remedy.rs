@@ -4,22 +4,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, ObjectRef};
 use crate::control::PeerRole;
-use crate::ids::{DeviceId, MdmId, SdsId, SdtId, StoragePoolId, VtreeId};
+use crate::ids::{DeviceId, MdmId, SdsId, SdtId, StoragePoolId, VtreeId, ZoneId};
 use crate::model::RebuildSpeed;
 use crate::nvme::{NvmeCommand, TargetChange};
 use crate::recovery::RecoveryCommand;
+use crate::zone::ZoneCommand;
 
 /// One step. Of several that could help, the least in this order is advised first, so those that lose data come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 #[allow(missing_docs)] // fields are named by their meaning
 pub enum Remedy {
+    /// Bring back a zone of which no data server is connected.
+    StartZone { zone: ZoneId },
     /// Start a daemon. The managers cannot tell a stopped daemon from one that nobody reaches.
     Start { daemon: PeerRole },
     /// Join a daemon again whose certificate was revoked.
     Rejoin { daemon: PeerRole },
     /// Repair the network between two daemons that both run.
     FixLink { from: PeerRole, to: PeerRole },
+    /// Repair the network between the data servers of two zones.
+    FixZoneLink { from: ZoneId, to: ZoneId },
     /// Find out why a data server loses its connections again and again.
     FixFlapping { sds: SdsId },
     /// Make the disk of a manager respond again.
@@ -30,6 +35,8 @@ pub enum Remedy {
     RepairDisk { device: DeviceId },
     /// `scli sds maintenance --end`.
     EndMaintenance { sds: SdsId },
+    /// `scli zone maintenance --end`.
+    EndZoneMaintenance { zone: ZoneId },
     /// `scli sdt maintenance --end`.
     EndTargetMaintenance { sdt: SdtId },
     /// `scli storage-pool set --rebuild gentle`.
@@ -96,6 +103,7 @@ impl Remedy {
         let id = |id: &dyn ToString| ObjectRef(id.to_string());
         Some(match self {
             Self::EndMaintenance { sds } => AdminCommand::EndMaintenance { sds: id(&sds) },
+            Self::EndZoneMaintenance { zone } => AdminCommand::Zone(ZoneCommand::EndMaintenance { zone: id(&zone) }),
             Self::EndTargetMaintenance { sdt } => {
                 AdminCommand::Nvme(NvmeCommand::ChangeTarget { sdt: id(&sdt), change: TargetChange::EndMaintenance })
             }
@@ -132,6 +140,9 @@ impl Remedy {
         };
         match self {
             Self::Start { daemon } => ("start", of_daemons(&[daemon])),
+            Self::StartZone { zone } => ("start", vec![("zone", zone.0)]),
+            Self::FixZoneLink { from, to } => ("fix_link", vec![("zone", from.0), ("zone", to.0)]),
+            Self::EndZoneMaintenance { zone } => ("end_maintenance", vec![("zone", zone.0)]),
             Self::Rejoin { daemon } => ("rejoin", of_daemons(&[daemon])),
             Self::FixLink { from, to } => ("fix_link", of_daemons(&[from, to])),
             Self::FixFlapping { sds } => ("fix_flapping", vec![("sds", sds.0)]),

@@ -128,6 +128,7 @@ impl AdminCommand {
             Self::Trash(TrashCommand::KeepFor { .. }) => ("set_trash", Administrator),
             Self::Share(ShareCommand::AddUser { .. }) => ("add_share_user", Configure),
             Self::Share(ShareCommand::HandOver { .. }) => ("hand_over_share", Configure),
+            Self::Zone(command) => (command.name(), Administrator),
             Self::Recovery(command) => (command.name(), Administrator),
             Self::Coding(CodingCommand::Set { .. }) => ("set_erasure_coding", Administrator),
             Self::Coding(CodingCommand::SetVolume { .. }) => ("set_volume_coding", Configure),

@@ -7,11 +7,12 @@ use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel};
 use crate::{links, words};
 
-const LISTS: [(&str, &str); 5] = [
+const LISTS: [(&str, &str); 6] = [
     ("user", "Who may log in, and with which role."),
     ("project", "Sets of volumes with a quota. An account can be limited to one."),
     ("join-token", "With a token, a new server or client joins the system."),
     ("protection-domain", "Groups of servers. Copies of data never leave their domain."),
+    ("zone", "Rooms or sites. Copies are spread over them, so that one can fail."),
     ("fault-set", "Servers that fail together, such as a rack. Each holds one copy at most."),
 ];
 

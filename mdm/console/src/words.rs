@@ -5,7 +5,7 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 27] = [
+const NOUNS: [(&str, &str, &str); 28] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
@@ -26,6 +26,7 @@ const NOUNS: [(&str, &str, &str); 27] = [
     ("storage-pool", "pool", "Pools"),
     ("protection-domain", "protection domain", "Protection domains"),
     ("fault-set", "fault set", "Fault sets"),
+    ("zone", "zone", "Zones"),
     ("mdm", "manager", "Managers"),
     ("alert", "alert", "Alerts"),
     ("event", "event", "Events"),

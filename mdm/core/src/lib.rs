@@ -33,7 +33,7 @@ mod volume_table;
 pub use answers::{admit, advice, alerts, assessment, places, shares, view, why_slow};
 pub use observed::Observed;
 pub use observed::{capacity, latencies, renewals, versions, waits};
-pub use planning::{detector, first_table, reconcile, rescue};
+pub use planning::{detector, first_table, reconcile, rescue, seat};
 pub use replicated::apply::apply;
 pub use replicated::command::{
     Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind, RowChange, RowUpdate,

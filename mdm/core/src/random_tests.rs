@@ -63,7 +63,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (n.clone(), any::<bool>()).prop_map(|(a, b)| Step::ReplaceDevice(a, b)),
         1 => n.clone().prop_map(Step::KeepDevice),
         2 => (n.clone(), any::<bool>()).prop_map(|(a, b)| Step::Reopen(a, b)),
-        1 => (2..=3_u8, 0..=3_u8).prop_map(|(a, b)| Step::SetCopies(a, b)),
+        1 => (2..=4_u8, 0..=4_u8).prop_map(|(a, b)| Step::SetCopies(a, b)),
         1 => prop_oneof![Just(RebuildSpeed::Fast), Just(RebuildSpeed::Paused)].prop_map(Step::SetRebuild),
         1 => n.clone().prop_map(Step::AcceptLoss),
         1 => n.clone().prop_map(Step::RemoveServer),

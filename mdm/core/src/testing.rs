@@ -722,6 +722,12 @@ impl World {
             .unwrap();
     }
 
+    /// Puts these daemons into a zone.
+    pub(crate) fn set_zone(&mut self, name: &str, daemons: impl IntoIterator<Item = u64>) -> CommandResult {
+        let (zone, hosts) = (name.to_owned(), daemons.into_iter().map(id).collect());
+        self.admin(AdminCommand::Zone(mdm_api::zone::ZoneCommand::Set { zone, hosts }))
+    }
+
     pub(crate) fn add_voter(&mut self, name: &str, host: &str, port: u16) -> mdm_api::ids::MdmId {
         let (name, role, store_id) = (name.to_owned(), mdm_api::model::MdmRole::Manager, port.into());
         let (address, peer_address) = (format!("{host}:{port}"), format!("{host}:1{port}"));

@@ -16,7 +16,7 @@ fn add_device(slots: &mut BTreeMap<DeviceId, Slot>, server: usize) {
     let server = server as u64;
     let unit =
         if server.is_multiple_of(3) { FaultUnit::FaultSet(FaultSetId(server)) } else { FaultUnit::Sds(SdsId(server)) };
-    slots.insert(DeviceId((server + 1) << 32 | slots.len() as u64), Slot { unit, weight: 1 << 40 });
+    slots.insert(DeviceId((server + 1) << 32 | slots.len() as u64), Slot { unit, zone: None, weight: 1 << 40 });
 }
 
 fn rebalance(slots: &BTreeMap<DeviceId, Slot>, table: &mut [Vec<DeviceId>]) {

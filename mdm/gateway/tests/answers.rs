@@ -74,6 +74,7 @@ fn cluster() -> ClusterView {
         peer_address: address(9011),
         store_id: 1,
         voter: true,
+        zone: None,
     };
     let members = vec![MdmView { mdm, connected: true }];
     let (leader, answered_by) = (Some(MdmId(4)), MdmId(4));
@@ -93,6 +94,7 @@ fn view() -> SystemView {
         maintenance: None,
         rehearsal_s: None,
         address_roles: Default::default(),
+        zone: None,
     };
     let device = Device {
         id: DeviceId(7),
@@ -141,6 +143,7 @@ fn view() -> SystemView {
         ip: Some(name("10.0.0.9")),
         nvme: None,
         is_replicator: false,
+        zone: None,
     };
     let mapping = Mapping {
         volume: MAPPED,
@@ -166,7 +169,13 @@ fn view() -> SystemView {
         remedy: name("replace it"),
     };
     SystemView {
-        system: System { id: SYSTEM, name: name("house"), rescue_notes: None, takes_batches: false },
+        system: System {
+            id: SYSTEM,
+            name: name("house"),
+            rescue_notes: None,
+            takes_batches: false,
+            zones: Default::default(),
+        },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: DOMAIN,

@@ -8,7 +8,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
 use mdm_api::ids::MdmId;
 use mdm_api::latency::Explanation;
-use mdm_core::advice::{advise, check_stop};
+use mdm_core::advice::{advise, check_stop, check_zone_stop};
 use mdm_core::why_slow;
 use mdm_core::{Observed, admit};
 
@@ -37,5 +37,9 @@ impl admit::Leader for Node {
 
     fn check_stop(&self, now: Nanos, sds: &ObjectRef) -> Result<(), CommandError> {
         self.with_view(now, |view| check_stop(&self.state, view, sds))
+    }
+
+    fn check_zone_stop(&self, now: Nanos, zone: &ObjectRef) -> Result<(), CommandError> {
+        self.with_view(now, |view| check_zone_stop(&self.state, view, zone))
     }
 }

@@ -58,8 +58,8 @@ pub(crate) enum Until {
     Removed { volume: VolumeId },
     /// The snapshots that were taken in that revision are complete (I18).
     Snapshots { taken: Revision, volumes: Vec<VolumeId> },
-    /// The server leads nothing any more, and what was to be copied elsewhere first is there.
-    MayStop { sds: SdsId },
+    /// The servers lead nothing any more, and what was to be copied elsewhere first is there.
+    MayStop { servers: Vec<SdsId> },
     /// The mapping's older generations are fenced, so that this opener may use it.
     Usable { volume: VolumeId, sdc: SdcId, opener: u64 },
     /// The replication group has reached the goal.
@@ -93,7 +93,8 @@ pub(crate) fn waits_for(answer: &CommandAnswer) -> Option<Until> {
             Some(Until::Unmapped { volume: *volume, sdcs: sdcs.clone(), fence_revision: *fence_revision })
         }
         CommandAnswer::Replication { group, goal } => Some(Until::Replication { group: *group, goal: *goal }),
-        CommandAnswer::InMaintenance { sds, .. } => Some(Until::MayStop { sds: *sds }),
+        CommandAnswer::InMaintenance { sds, .. } => Some(Until::MayStop { servers: vec![*sds] }),
+        CommandAnswer::ZoneInMaintenance { servers, .. } => Some(Until::MayStop { servers: servers.clone() }),
         CommandAnswer::Snapshots { taken, volumes } => {
             Some(Until::Snapshots { taken: *taken, volumes: volumes.clone() })
         }
@@ -235,7 +236,9 @@ fn decide(
             is_complete.then(|| Ok(command_answer(waiting)))
         }
         Until::Replication { group, goal } => Some(outcome(state, *group, *goal)?.map(|()| command_answer(waiting))),
-        Until::MayStop { sds } => (state.groups_that_need(*sds) == 0).then(|| Ok(command_answer(waiting))),
+        Until::MayStop { servers } => {
+            servers.iter().all(|sds| state.groups_that_need(*sds) == 0).then(|| Ok(command_answer(waiting)))
+        }
         Until::Usable { volume, sdc, opener } => {
             let ticket = |mapping: &Mapping| ticket(state, observed, mapping, wall_s);
             usable(state, *volume, *sdc, *opener, ticket)
@@ -351,9 +354,13 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
             "The command has not finished yet",
             "it continues by itself; `scli replication list` shows how far it is",
         )),
-        Until::MayStop { sds } => Err(CommandError::new(
+        Until::MayStop { servers } => Err(CommandError::new(
             ErrorCode::TimedOut,
-            format!("Do not stop this SDS yet: {} placement groups still need it", state.groups_that_need(*sds)),
+            format!(
+                "Do not stop this {} yet: {} placement groups still need it",
+                if servers.len() == 1 { "SDS" } else { "zone" },
+                servers.iter().map(|sds| state.groups_that_need(*sds)).sum::<usize>()
+            ),
             "other servers are taking over; repeat the command until it succeeds",
         )),
         Until::Unmapped { volume, sdcs, .. } if is_leaving_share(state, *volume, sdcs) => Err(CommandError::new(

@@ -21,6 +21,7 @@ use mdm_core::reconcile::shares::ShareReconciler;
 use mdm_core::reconcile::trash::Purger;
 use mdm_core::reconcile::{Reconcilers, comparison, maintenance, pause, trust};
 use mdm_core::replication::Replicators;
+use mdm_core::seat::Seat;
 use mdm_core::{Command, detector, view};
 use mdm_raft::Event as RaftEvent;
 
@@ -63,6 +64,7 @@ pub(crate) struct Leadership {
     purger: Purger,
     grower: Grower,
     journals: JournalRecorder,
+    seat: Seat,
     changing_group: bool,
     /// Which of the steps for the group is tried next, and when.
     group_turn: usize,
@@ -84,6 +86,7 @@ impl Leadership {
             purger: Purger::default(),
             grower: Grower::default(),
             journals: JournalRecorder::default(),
+            seat: Seat::new(now, DEAF_PAUSE_MS),
             changing_group: false,
             group_turn: 0,
             group_at: now,
@@ -138,7 +141,7 @@ impl Node {
             return;
         }
         if leadership.reconciling == 0 {
-            if self.hands_over_as_deaf(clock, out) {
+            if self.hands_over_as_deaf(clock, out) || self.hands_over_to_zone(clock) {
                 return;
             }
             self.reconcile(clock);
@@ -236,6 +239,16 @@ impl Node {
             format!("this MDM gets no heartbeats from any data server; it hands over the leadership to {to}"),
             out,
         );
+        self.hand_over(clock, to);
+        true
+    }
+
+    /// Another manager leads if its zone suits better.
+    fn hands_over_to_zone(&mut self, clock: Clock) -> bool {
+        let Some(mut leadership) = self.leadership.take() else { return false };
+        let better = leadership.seat.successors(&self.state, self.id, || self.connected_members(clock.now), clock.now);
+        self.leadership = Some(leadership);
+        let Some(to) = self.raft.successor(|id| better.contains(&id)) else { return false };
         self.hand_over(clock, to);
         true
     }

@@ -232,7 +232,7 @@ impl Node {
             saved_bytes: 0,
             measured_at: Nanos(0),
             is_first_leader: true,
-            observed: Observed::default(),
+            observed: Observed::of_member(id),
             leader: None,
             term: 0,
             leadership: None,

@@ -15,7 +15,7 @@ use mdm_core::command::LeaderCommand;
 use mdm_core::file_systems::{self, Reporter};
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
-use mdm_core::reconcile::appoint;
+use mdm_core::reconcile::{appoint, split};
 use mdm_core::replication::Replicators;
 use mdm_core::view::volumes_since;
 use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects, shares};
@@ -257,10 +257,11 @@ impl Node {
                 });
                 match allowed {
                     Ok(()) => {
-                        for change in command.pg_changes() {
-                            if let Some(step) = appoint::before_change(&self.state, change) {
-                                self.propose(clock, 0, step, Purpose::Unasked);
-                            }
+                        let (state, changes) = (&self.state, command.pg_changes());
+                        let mut steps = split::before_changes(state, &self.observed, &self.timing, clock.now, changes);
+                        steps.extend(changes.iter().filter_map(|change| appoint::before_change(state, change)));
+                        for step in steps {
+                            self.propose(clock, 0, step, Purpose::Unasked);
                         }
                         let ip = self.connections.get(key.connection).and_then(Connection::ip);
                         let command = Command::Daemon(admit::daemon(command, ip));

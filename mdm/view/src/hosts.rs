@@ -151,6 +151,7 @@ impl<'a> Host<'a> {
             ("used_bytes", json!(devices.iter().map(|view| view.used_bytes).sum::<u64>())),
         ]);
         row.0.extend(disk_rates(view, |device| self.has(device.sds)));
+        row.0.push(("zone", crate::zones::name(view, first.zone)));
         row.0.push(("version", if versions.is_empty() { Value::Null } else { json!(versions.join(", ")) }));
         row
     }

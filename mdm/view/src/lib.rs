@@ -18,3 +18,4 @@ pub mod rows;
 mod shares;
 pub mod status;
 pub mod unfinished;
+pub mod zones;

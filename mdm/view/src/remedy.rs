@@ -17,8 +17,12 @@ pub(crate) fn awaited(view: &SystemView, remedy: Remedy) -> String {
         let server = view.sds.iter().find(|sds| PeerRole::Sds(sds.id) == daemon);
         server.map_or("the metadata managers".to_owned(), |sds| format!("SDS {}", sds.name))
     };
+    let zones = &view.system.zones;
     match remedy {
         Remedy::Start { daemon } | Remedy::Rejoin { daemon } => name(daemon),
+        Remedy::StartZone { zone } => format!("zone {}", zones.name(zone)),
+        Remedy::FixZoneLink { from, to } => format!("the link between {} and {}", zones.name(from), zones.name(to)),
+        Remedy::EndZoneMaintenance { zone } => format!("the end of the maintenance of zone {}", zones.name(zone)),
         Remedy::FixLink { from, to } => format!("the link between {} and {}", name(from), name(to)),
         Remedy::FixFlapping { sds } => format!("a steady link of {}", name(PeerRole::Sds(sds))),
         Remedy::EndMaintenance { sds } => format!("the end of the maintenance of {}", name(PeerRole::Sds(sds))),

@@ -23,6 +23,7 @@ use mdm_api::project::ProjectView;
 use mdm_api::replication::Part;
 pub use mdm_api::text::{size, span};
 use mdm_api::trash::TrashView;
+use mdm_api::zone::ZoneState;
 use serde_json::{Value, json};
 
 use crate::file_systems::FileSystems;
@@ -75,6 +76,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "mdm" => mdms(view),
         "protection-domain" => protection_domains(view),
         "fault-set" => fault_sets(view),
+        "zone" => crate::zones::rows(view),
         "storage-pool" => storage_pools(view),
         "sds" => view.sds.iter().map(|sds| server(view, sds)).collect(),
         "host" => hosts(view).iter().map(|host| host.row(view)).collect(),
@@ -200,6 +202,7 @@ fn mdms(view: &SystemView) -> Vec<Row> {
             ("address", json!(member.mdm.address)),
             ("peer_address", json!(member.mdm.peer_address)),
             version(view, PeerRole::Mdm(member.mdm.id)),
+            ("zone", crate::zones::name(view, crate::zones::of_manager(view, member.mdm.id))),
         ])
     });
     members.collect()
@@ -322,11 +325,17 @@ pub fn can_heal(pool: &StoragePoolView) -> Option<String> {
 /// Servers in maintenance that copies wait for, and until when: `sds2, until 2026-03-01 14:05 UTC at the latest`.
 pub fn waits_for<'a>(view: &SystemView, awaited: impl IntoIterator<Item = &'a SdsId>) -> Option<String> {
     let awaited: BTreeSet<&SdsId> = awaited.into_iter().collect();
+    let zones = view.system.zones.names.iter();
+    let is_out = |zone| view.zone_state(zone).is_some_and(|state| state != ZoneState::Online);
+    let out = BTreeMap::from_iter(zones.filter(|(zone, _)| is_out(**zone)));
     let one = |sds: &Sds| {
         let until = sds.maintenance.map(|maintenance| format!(", until {} at the latest", date(maintenance.until_s)));
-        format!("{}{}", sds.name, until.unwrap_or_default())
+        let zone = sds.zone.and_then(|zone| out.get(&zone));
+        zone.map_or_else(|| sds.name.clone(), |name| format!("zone {name}")) + &until.unwrap_or_default()
     };
-    let all: Vec<String> = view.sds.iter().filter(|sds| awaited.contains(&sds.id)).map(one).collect();
+    let (mut all, mut seen) =
+        (Vec::from_iter(view.sds.iter().filter(|sds| awaited.contains(&sds.id)).map(one)), BTreeSet::new());
+    all.retain(|text| seen.insert(text.clone()));
     (!all.is_empty()).then(|| all.join("; "))
 }
 
@@ -353,6 +362,7 @@ pub fn server(view: &SystemView, sds: &Sds) -> Row {
     row.0.extend(disk_rates(view, |device| device.sds == sds.id));
     row.0.push(version(view, PeerRole::Sds(sds.id)));
     row.0.push(("address_roles", json!(sds.address_roles)));
+    row.0.push(("zone", crate::zones::name(view, sds.zone)));
     row
 }
 

@@ -49,6 +49,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Status {
             ("Space", space(view)),
             ("Projects", full_projects(view)),
             ("Failures", failures::line(view, facts)),
+            ("Zones", crate::zones::status(view)),
             ("Managers", managers(view)),
             ("Opening", crate::opening::status(view)),
             ("Rebuild", rebuild(view)),

@@ -20,6 +20,10 @@ pub const REQUEST_WINDOW: u64 = 128;
 
 /// After a secondary has refused a read, the group's reads go to the primary for this long. A secondary learns of a commit in that time.
 pub const LOCAL_AGAIN_MS: u64 = 100;
+/// A read waits so often for a secondary in its named zone that is getting ready: 2 ms at first, and 126 ms in all.
+pub const ZONE_WAITS_MAX: u8 = 6;
+/// If that was in vain, the group's reads leave the zone for this long.
+pub const ZONE_AGAIN_MS: u64 = 2000;
 /// A read that a secondary has not answered for this long goes to the primary.
 pub const LOCAL_SILENCE_MS: u64 = 500;
 /// Reads that a session may have under way at secondaries in any case. More go there while this host answers sooner than the others.

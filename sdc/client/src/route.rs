@@ -72,8 +72,8 @@ pub fn route(map: &ClusterMap, config: &PgConfig) -> Option<Route> {
     Some(Route { sds: device.sds, epoch: config.epoch, term: config.term })
 }
 
-/// The servers whose secondaries may serve reads. A group with learners has none (I27).
+/// The servers whose secondaries may serve reads. A group with learners has none (I27), and a slow device serves none.
 pub fn secondaries(map: &ClusterMap, config: &PgConfig) -> impl Iterator<Item = SdsId> {
     let members = config.isr.iter().filter(|member| config.primary != Some(**member) && config.learners.is_empty());
-    members.filter_map(|member| Some(map.device(*member)?.sds))
+    members.filter_map(|member| map.device(*member).filter(|device| !device.slow.is_set()).map(|device| device.sds))
 }

@@ -55,7 +55,7 @@ const KNOWN: &[Known] = &[
     known("protection-domain", Kind::Name, None, "name or id of a protection domain"),
     known("from-volume", Kind::Name, None, "volume to clone, by its name in Docker or in the system"),
     known("from-snapshot", Kind::Name, None, "snapshot to clone"),
-    known("copies", Kind::Copies, None, "2 or 3: selects a pool with this many copies"),
+    known("copies", Kind::Copies, None, "2, 3 or 4: selects a pool with this many copies"),
     known("thick", Kind::Provisioning, None, "true: reserve the whole size, so that writes never wait for space"),
     known(
         "layout",
@@ -181,7 +181,7 @@ impl Kind {
             }
             Self::Access => Some(value.to_ascii_lowercase()).filter(|word| word == "one" || word == "many"),
             Self::Layout => Some(value.to_ascii_lowercase()).filter(|word| LayoutKind::from_word(word).is_some()),
-            Self::Copies => matches!(value, "2" | "3").then(|| value.to_owned()),
+            Self::Copies => matches!(value, "2" | "3" | "4").then(|| value.to_owned()),
             Self::FileSystem => matches!(value, "ext4" | "xfs").then(|| value.to_owned()),
             Self::MakeArguments => make_arguments(value),
             Self::MountOptions => mount_options(value),

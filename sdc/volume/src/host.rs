@@ -44,7 +44,7 @@ impl Host {
             link.report(self.metrics.clone(), unserved),
             link.report_times(&clients, &self.metrics),
             link.report_waiting(&clients),
-            link.report_location(),
+            link.report_location(&clients),
         );
     }
 

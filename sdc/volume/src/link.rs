@@ -23,7 +23,7 @@ use mdm_client::outage::OnceAMinute;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, broadcast, follow};
-use sdc_client::runtime::{Answer, Client, Cluster, Locator, Opening};
+use sdc_client::runtime::{Answer, Client, Cluster, Opening};
 use sdc_client::session::WaitingReports;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -203,13 +203,11 @@ impl SystemLink {
     }
 
     /// Tells the leader on which host this client runs, whenever it has a local volume; for ever.
-    pub(crate) async fn report_location(&self) {
-        let mut locator = Locator::default();
+    pub(crate) async fn report_location(&self, clients: &[Client]) {
         loop {
             tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
-            let map = self.map.borrow().clone();
-            if Location::is_needed(&map) {
-                let location = Some(locator.locate(&map).await);
+            let location = clients.first().and_then(Client::location);
+            if location.is_some() && Location::is_needed(&self.map.borrow()) {
                 let report = IoReport { span_ms: REPORT_MS, location, ..IoReport::default() };
                 if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send this client's location to the leading metadata manager");

@@ -27,7 +27,7 @@ pub const CLIENT_HEADER_BYTES_MAX: usize = 128 + (8 + BLOCK_MAP_BYTES) * CHANGED
 /// What readers of client frames accept.
 pub const CLIENT_BOUNDS: FrameBounds =
     FrameBounds { header_bytes_max: CLIENT_HEADER_BYTES_MAX, payload_bytes_max: CHUNK_BYTES };
-/// The most members of a configuration in an answer; there are two or three, and a few learners.
+/// The most members of a configuration in an answer; there are two to four, and a few learners.
 const MEMBERS_MAX: usize = 32;
 
 const _: () = assert!(70 + 2 * 8 * MEMBERS_MAX <= CLIENT_HEADER_BYTES_MAX);

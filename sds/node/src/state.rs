@@ -72,7 +72,9 @@ impl State {
             (LayerKey { chunk: request.chunk, snap_seq: rights.snap_seq }, self.compared_with(request)?);
         let (device, is_at_secondary) = match self.groups.leader(&self.process, request) {
             Ok(device) => (device, false),
-            Err(error) => (self.read_grants.secondary(&self.process, &mut self.groups, request).ok_or(error)?, true),
+            Err(error) => {
+                (self.read_grants.secondary(&self.process, &mut self.groups, request).unwrap_or(Err(error))?, true)
+            }
         };
         // Such an entry would hold up its group, and with it the drops that free records.
         let lacks_record = |store: &Store| !store.accepts_zeros(layer);

@@ -111,7 +111,7 @@ impl Leases {
     }
 
     /// From when on a missing lease counts against that server's process; `NEVER` while it is not asked.
-    pub(crate) fn owed_since(&self, granter: SdsId, incarnation: ProcessIncarnation) -> Nanos {
+    pub fn owed_since(&self, granter: SdsId, incarnation: ProcessIncarnation) -> Nanos {
         self.held_until(granter, incarnation).max(self.resumed.get(&granter).copied().unwrap_or(Nanos(0)))
     }
 

@@ -1,4 +1,4 @@
-//! Reads at a secondary, for clients on its own host. It answers at once or not at all: whatever it would have to wait for or
+//! Reads at a secondary, for clients on its own host or in its zone. It answers at once or not at all: whatever it would have to wait for or
 //! repair, it leaves to the primary.
 
 use mdm_api::mutants::{self, Mutant};

@@ -2,7 +2,7 @@
 //! so that a person can hold it beside the code, and a machine can look at every state that it can reach.
 //!
 //! The simulator runs the code itself, and a sample of what may happen to it. This is the other half: one placement group,
-//! three replicas, a handful of decisions of the metadata manager, and *every* order in which messages, timers, restarts and
+//! three or four replicas, a handful of decisions of the metadata manager, and *every* order in which messages, timers, restarts and
 //! decisions can come. Messages are steps that may come late or never; time is the order of steps. Of clocks one thing is
 //! assumed, the drift margin: a lease ends at its holder before it ends at its granter (I13, I14).
 //!
@@ -37,8 +37,8 @@ use stateright::{Model, Property};
 
 use local_reads::READER;
 
-/// Replicas of the group. At the beginning the first one serves.
-pub const REPLICAS: usize = 3;
+/// The most replicas of the group. At the beginning the first one serves.
+pub const REPLICAS: usize = 4;
 
 /// A rule that the protocol cannot do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +131,11 @@ pub struct Protocol {
 }
 
 impl Protocol {
+    /// The replicas that take part.
+    pub(crate) fn replicas(&self) -> std::ops::Range<usize> {
+        0..self.bounds.copies.max(3)
+    }
+
     pub(crate) fn keeps(&self, rule: Rule) -> bool {
         self.without != Some(rule)
     }

@@ -174,12 +174,12 @@ pub struct State {
 impl State {
     /// The first replica serves, with leases from the others that are in sync.
     pub(crate) fn first(copies: usize) -> Self {
-        let (isr, log) = (Set::of(&[0, 1, 2][..copies]), vec![Entry { term: 1, write: 0 }]);
+        let (isr, log) = (Set::of(&[0, 1, 2, 3][..copies]), vec![Entry { term: 1, write: 0 }]);
         let leader = Leader {
             term: 1,
             phase: Phase::Serving,
             promised: isr,
-            acks: [1, 1, usize::from(isr.contains(2))],
+            acks: std::array::from_fn(|at| usize::from(isr.contains(at))),
             answered: Set::default(),
             committed: 1,
             start: Some(1),
@@ -189,7 +189,9 @@ impl State {
         let member = Replica { knows: 1, promised: 1, log: log.clone(), ..Replica::default() };
         let mut leases: [[Lease; REPLICAS]; REPLICAS] = Default::default();
         leases[0][1..copies].fill(Lease { got: true, owed: true });
-        let third = if isr.contains(2) { member.clone() } else { Replica::default() };
+        let mut replicas: [Replica; REPLICAS] = Default::default();
+        replicas[..copies].fill(member);
+        replicas[0].leader = Some(leader);
         Self {
             configs: vec![Config {
                 term: 1,
@@ -201,7 +203,7 @@ impl State {
                 certified: None,
                 is_lost: false,
             }],
-            replicas: [Replica { leader: Some(leader), ..member.clone() }, member, third],
+            replicas,
             leases,
             read_grants: Default::default(),
             reader_registered: 0,

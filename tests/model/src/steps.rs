@@ -67,7 +67,7 @@ impl Protocol {
     pub(crate) fn possible(&self, state: &State, steps: &mut Vec<Step>) {
         self.of_the_manager(state, steps);
         self.of_read_grants(state, steps);
-        for at in 0..REPLICAS {
+        for at in self.replicas() {
             let replica = &state.replicas[at];
             let news = (replica.knows + 1..=state.configs.len()).filter(|epoch| !state.configs[epoch - 1].is_lost);
             steps.extend(news.map(|epoch| Step::Receive(at, epoch)));
@@ -104,7 +104,7 @@ impl Protocol {
         }
         let config = state.newest();
         let fit = |at: usize| config.isr.contains(at) || !self.keeps(Rule::AppointInSync);
-        steps.extend((0..REPLICAS).filter(|at| fit(*at)).map(Step::Appoint));
+        steps.extend(self.replicas().filter(|at| fit(*at)).map(Step::Appoint));
         if config.transfer_target.is_none() {
             steps.extend(config.isr.without(config.primary).iter().map(Step::NameTarget));
         }
@@ -185,7 +185,7 @@ impl Protocol {
         let Some(config) = state.known(at) else { return };
         let is_free = leader.adding.is_none() && leader.removing.is_none();
         let is_learner = |other: &usize| !config.isr.contains(*other) && config.dropped != Some(*other);
-        for learner in (0..REPLICAS).filter(is_learner) {
+        for learner in self.replicas().filter(is_learner) {
             let replica = &state.replicas[learner];
             let is_gone = state.known(learner).is_some_and(|config| config.dropped == Some(learner));
             let has_answered = leader.answered.contains(learner) || !self.keeps(Rule::AskLearnersAnew);

@@ -59,6 +59,14 @@ fn no_order_of_more_events_makes_a_local_read_stale() {
     check(with_local_reads(Bounds { configs: 4, writes: 0, ..TWO_CHANGES }, 2));
 }
 
+#[test]
+#[ignore = "long: takes minutes and gigabytes of memory"]
+fn no_order_of_events_breaks_a_promise_with_four_copies() {
+    check(Bounds { configs: 2, copies: 4, ..TWO_CHANGES });
+    check(Bounds { writes: 0, copies: 4, ..A_RESTART });
+    check(with_local_reads(Bounds { configs: 2, writes: 0, ..TWO_CHANGES }, 4));
+}
+
 /// Where what goes wrong is within reach.
 fn bounds_for(rule: Rule) -> Bounds {
     match rule {

@@ -46,10 +46,17 @@ pub fn map_with(ips: &HostIps) -> ClusterMap {
             ip: None,
             nvme,
             is_replicator: false,
+            zone: None,
         })
     };
     let changed = vec![
-        MapObject::System(System { id: SYSTEM, name: "sample".to_owned(), rescue_notes: None, takes_batches: false }),
+        MapObject::System(System {
+            id: SYSTEM,
+            name: "sample".to_owned(),
+            rescue_notes: None,
+            takes_batches: false,
+            zones: Default::default(),
+        }),
         MapObject::Sdt(Target {
             id: SDT,
             name: "sdt".to_owned(),

@@ -157,6 +157,9 @@ pub fn build(world: &mut World) -> Result<(), String> {
             host.id = Some(id);
         }
     }
+    if plan.rooms.is_some_and(|rooms| !rooms.are_named_late) {
+        world.name_rooms()?;
+    }
     if plan.faults.contains(&Fault::Pack) {
         world.core.history.is_compressible = true;
         command(world, compress_command(Compress::Cold))?;

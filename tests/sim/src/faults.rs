@@ -38,6 +38,7 @@ pub(crate) mod nvme;
 mod old_pages;
 mod passing_errors;
 mod rollbacks;
+pub(crate) mod rooms;
 mod sequences;
 mod slowness;
 pub(crate) mod snapshots;
@@ -519,7 +520,8 @@ impl World {
             }
             Fault::Copies => {
                 let min_isr = *self.faults.rng.pick(&[0, 1, 2]);
-                self.set_copies(3, min_isr);
+                let copies = if self.core.plan.rooms.is_some() && self.faults.rng.one_in(2) { 4 } else { 3 };
+                self.set_copies(copies, min_isr);
                 self.until(Undo::Copies);
                 true
             }
@@ -544,6 +546,7 @@ impl World {
                 let node = self.pick(&[&directory.sds_nodes[..], &directory.mdm_nodes].concat());
                 self.slow_disk(node, slowness)
             }
+            Fault::LoseRoom | Fault::CutRoom | Fault::SplitData | Fault::MaintainRoom => self.strike_room(fault),
             Fault::BadHealth => self.report_bad_health(),
             Fault::BadDiscards => self.spoil_discards(),
             Fault::NvmeHost => self.disturb_nvme_path(),

@@ -23,6 +23,7 @@ pub mod panics;
 pub mod paths;
 pub mod plan;
 pub mod report;
+pub mod rooms;
 pub mod run;
 pub mod shares;
 pub mod shrink;

@@ -68,6 +68,10 @@ struct Args {
     #[arg(long, value_name = "true|false")]
     #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool", "local_pool"])]
     mixed: Option<bool>,
+    /// Divide the system into rooms in every seed, or in none. By default, a quarter of the seeds do.
+    #[arg(long, value_name = "true|false", conflicts_with = "three_copies")]
+    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool", "coded_pool", "local_pool"])]
+    rooms: Option<bool>,
     /// With one seed that fails: find out which faults it needs.
     #[arg(long)]
     shrink: bool,
@@ -114,6 +118,7 @@ fn main() -> ExitCode {
         without: args.without.clone(),
         three_copies: args.three_copies,
         is_mixed: args.mixed,
+        has_rooms: args.rooms,
         prints: args.trace,
     };
     match (args.seed, args.seeds, args.minutes) {
@@ -155,6 +160,7 @@ fn besides(options: &Options) -> String {
         + &flag("without", &options.without)
         + if options.three_copies { " --three-copies" } else { "" }
         + &options.is_mixed.map(|is_mixed| format!(" --mixed {is_mixed}")).unwrap_or_default()
+        + &options.has_rooms.map(|has_rooms| format!(" --rooms {has_rooms}")).unwrap_or_default()
 }
 
 fn shrink_one(seed: u64, options: &Options) -> ExitCode {
@@ -317,6 +323,7 @@ fn many(args: &Args) -> ExitCode {
         without: args.without.clone(),
         three_copies: args.three_copies,
         is_mixed: args.mixed,
+        has_rooms: args.rooms,
         ..Options::default()
     };
     let with = besides(&options);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 52] = [
+pub const ROWS: [(&str, &str); 53] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -45,6 +45,7 @@ pub const ROWS: [(&str, &str); 52] = [
     ("F37", "a server dies while it encodes or rebuilds"),
     ("F38", "a page of a shard is bad"),
     ("F39", "a disk is rolled back"),
+    ("F40", "a room is lost, cut off or in maintenance"),
     ("coded", "a seed has stripes"),
     ("shard loss", "a seed has lost or damaged a shard"),
     ("quiet", "a fault while a primary's server renews no leases"),
@@ -59,7 +60,7 @@ pub const ROWS: [(&str, &str); 52] = [
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 47] = [
+pub const INVARIANTS: [(&str, &str); 48] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -98,6 +99,7 @@ pub const INVARIANTS: [(&str, &str); 47] = [
     ("I63", "everything restarts while bad blocks are known"),
     ("I66", "the groups of a local volume are looked at"),
     ("I67", "a local volume is said to be on the host of its user"),
+    ("I68", "the copies of all groups are spread over the rooms"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host or a fault set is stopped after a yes"),

@@ -107,6 +107,14 @@ pub enum Fault {
     TornBlackout,
     /// The pool encodes data after a second. An operator sometimes changes its scheme, or switches coding off.
     Code,
+    /// A room loses power.
+    LoseRoom,
+    /// A room loses the other rooms, and sometimes the third place too.
+    CutRoom,
+    /// Only the data servers and clients of a room lose those of the other rooms.
+    SplitData,
+    /// A room enters maintenance mode, and its data servers stop.
+    MaintainRoom,
 }
 
 impl Fault {
@@ -115,7 +123,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 2] = [Self::Freeze, Self::NvmeHost];
     /// All kinds.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 75] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -187,6 +195,10 @@ impl Fault {
         Self::RotDuringAbsence,
         Self::TornBlackout,
         Self::Code,
+        Self::LoseRoom,
+        Self::CutRoom,
+        Self::SplitData,
+        Self::MaintainRoom,
     ];
 
     /// True if it may take what a device holds.
@@ -297,6 +309,8 @@ pub struct Plan {
     pub has_fault_sets: bool,
     /// They also share a host.
     pub shares_hosts: bool,
+    /// The system is divided into zones.
+    pub rooms: Option<crate::rooms::Rooms>,
     /// Removed volumes and some snapshots go to the trash.
     pub uses_trash: bool,
     /// Whether and how the pools encode their data.
@@ -376,6 +390,7 @@ impl Plan {
             has_second_pool: false,
             has_fault_sets: false,
             shares_hosts: false,
+            rooms: None,
             uses_trash: false,
             coding: CodingPlan::draw(seed),
             layouts: Layouts::draw(seed),

@@ -97,6 +97,8 @@ pub struct Options {
     pub three_copies: bool,
     /// Some volumes are local, or none is, whatever it draws.
     pub is_mixed: Option<bool>,
+    /// The system is in rooms, or is not, whatever it draws.
+    pub has_rooms: Option<bool>,
     /// Prints what happens.
     pub prints: bool,
 }
@@ -107,7 +109,10 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let chosen = options.is_mixed.map(|is_mixed| if is_mixed { Layouts::Mixed(seed) } else { Layouts::Striped });
     let layouts = chosen.unwrap_or(drawn.layouts);
     let plan = drawn.with_layouts(layouts);
-    let mut plan = if options.three_copies { plan.with_three_copies() } else { plan }.with(&options.with);
+    let plan = if options.three_copies { plan.with_three_copies() } else { plan };
+    let may_have_rooms = !options.three_copies && !options.with.contains(&Fault::Code);
+    let has_rooms = options.has_rooms.unwrap_or(may_have_rooms && Plan::draws_rooms(seed));
+    let mut plan = if has_rooms { plan.with_rooms(seed) } else { plan }.with(&options.with);
     plan.faults.retain(|fault| !options.without.contains(fault));
     if plan.faults.is_empty() {
         plan.faults.push(Fault::PowerAll);
@@ -154,6 +159,9 @@ impl World {
             self.run_for(SECOND);
             (0..self.core.plan.volumes).try_for_each(|place| self.leave_layer(place))?;
         }
+        if self.core.plan.rooms.is_some_and(|rooms| rooms.are_named_late) {
+            self.name_rooms()?;
+        }
         self.begin_faults();
         self.run_for(self.core.plan.fault_time);
         self.core.directory.load = false;
@@ -184,6 +192,7 @@ impl World {
         }
         if !is_excused {
             self.reach_least_load()?;
+            self.await_spread()?;
         }
         if !is_excused && !self.core.plan.follows_remedies && !self.core.plan.has_second_pool {
             self.try_forecast()?;

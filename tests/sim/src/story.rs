@@ -52,6 +52,7 @@ mod gains;
 mod local;
 mod projects;
 mod recovery;
+mod rooms;
 mod space;
 mod statements;
 
@@ -148,6 +149,12 @@ impl Story {
         (plan.discards, plan.hard_disks) = (true, number(words, "hard-disks", 0)? == 1);
         plan.shares_hosts = number(words, "shared-hosts", 0)? == 1;
         plan.has_fault_sets = number(words, "fault-sets", 0)? == 1;
+        if let count @ 2.. = number(words, "rooms", 0)? as usize {
+            let first_units = number(words, "first-room", (plan.fault_units() / count) as u64)? as usize;
+            let are_named_late = number(words, "zones", 1)? == 0;
+            plan.rooms = Some(crate::rooms::Rooms { count, first_units, are_named_late, preferred: None });
+        }
+        plan.rebuild_grace_ms = number(words, "grace-ms", plan.rebuild_grace_ms)?;
         plan.tiny_pages = number(words, "tiny-pages", 0)? != 0;
         plan.layouts = if number(words, "local", 0)? == 1 { Layouts::Local } else { Layouts::Striped };
         (plan.fast_writes, plan.turn_time) = (true, 0);
@@ -354,9 +361,9 @@ impl Story {
             }
             ["system-disk", host, "full"] => self.at(host, |world, node| world.set_system_disk(node, SystemDisk::Full)),
             ["delete-map", host] => self.at(host, World::delete_map),
-            ["rescue", host, "without", server] => {
+            ["rescue", host, "without", servers @ ..] => {
                 self.world.core.watch.accepts_loss = true;
-                self.world.rescue(self.node(host)?, None, vec![(*server).into()], BOUND)
+                self.world.rescue(self.node(host)?, None, servers.iter().map(|name| (*name).into()).collect(), BOUND)
             }
             ["rescue", host, rest @ ..] => {
                 let (survivor, map_of) = (self.node(host)?, rest.last().map(|host| self.node(host)).transpose()?);

@@ -288,7 +288,10 @@ fn stories_find_statements_without_evidence() {
 }
 
 /// Seeds rarely find these. With each, its story fails or ends otherwise.
-const FOUND_BY_STORIES: [(Mutant, &str); 19] = [
+const FOUND_BY_STORIES: [(Mutant, &str); 22] = [
+    (Mutant::KeepZonesCrowded, "I68-unequal-rooms-get-zones"),
+    (Mutant::NoRebuildWithinZone, "I68-a-room-is-gone-for-long"),
+    (Mutant::DivideGroupsInSplit, "I69-the-data-network-splits"),
     (Mutant::ForgetUnlistedGroups, "I66-groups-that-no-map-has-are-kept"),
     (Mutant::RescueMakesGroupsAnew, "I66-rescue-from-a-map-older-than-a-growth"),
     (Mutant::LeadWhileBehind, "F39-rollback-of-the-last-seconds"),

@@ -56,7 +56,7 @@ pub struct UpArguments {
     /// Do not discard the free space of the devices.
     #[arg(long)]
     no_discards: bool,
-    /// Copies of every block: 2 or 3. The default is the variable ASHLAR_DEV_COPIES, or else 3, and 2 with two data servers.
+    /// Copies of every block: 2, 3 or 4. The default is the variable ASHLAR_DEV_COPIES, or else 3, and 2 with two data servers.
     #[arg(long, value_parser = copy_count)]
     copies: Option<u8>,
     /// Encode cold data with this scheme, such as 2+1. It needs a data server for each shard, and the pool keeps one
@@ -136,7 +136,7 @@ fn default_pg_count(is_optimised: bool, devices: u32) -> u32 {
 }
 
 fn copy_count(text: &str) -> Result<u8, String> {
-    text.parse().ok().filter(|count| (2..=3).contains(count)).ok_or_else(|| "choose 2 or 3".to_owned())
+    text.parse().ok().filter(|count| (2..=4).contains(count)).ok_or_else(|| "choose 2, 3 or 4".to_owned())
 }
 
 fn power_of_two(text: &str) -> Result<u32, String> {

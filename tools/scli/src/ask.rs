@@ -18,6 +18,7 @@ use mdm_api::places::PlacesOf;
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::outside_project;
 use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
+use mdm_api::zone::ZoneCommand;
 use mdm_view::hosts;
 use mdm_view::rows::{self, Row};
 use serde_json::Value;
@@ -314,7 +315,9 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             (volume.0.clone(), sdc.as_ref().map_or_else(String::new, |sdc| sdc.0.clone()))
         }
         AdminCommand::SetAccessLimit { volume, .. } => (volume.0.clone(), String::new()),
-        AdminCommand::MaintainSds { sds, .. } => (sds.0.clone(), String::new()),
+        AdminCommand::MaintainSds { sds: own, .. } | AdminCommand::Zone(ZoneCommand::Maintain { zone: own, .. }) => {
+            (own.0.clone(), String::new())
+        }
         _ => Default::default(),
     };
     let is_limit = matches!(&change, AdminCommand::SetAccessLimit { .. });
@@ -443,6 +446,11 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             text: format!("SDS {named} can be stopped now. Maintenance mode ends at {}.", rows::date(until_s))
                 + &copies::maintenance_warning(session, &[sds]).await,
             fields: vec![("id", sds.to_string()), ("until_s", until_s.to_string())],
+        },
+        CommandAnswer::ZoneInMaintenance { servers, until_s } => Outcome::Done {
+            text: format!("Zone {named} can be stopped now. Maintenance mode ends at {}.", rows::date(until_s))
+                + &copies::maintenance_warning(session, &servers).await,
+            fields: vec![("until_s", until_s.to_string())],
         },
         other => bail!("unexpected answer: {other:?}"),
     })

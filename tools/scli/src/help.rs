@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Data protection",
         &["protection", "policy", "backup", "backup-store", "protect", "rollback", "replication", "peer"],
     ),
-    ("Servers and disks", &["storage-pool", "device", "host", "sds", "mdm", "fault-set", "protection-domain"]),
+    ("Servers and disks", &["storage-pool", "device", "host", "sds", "mdm", "zone", "fault-set", "protection-domain"]),
     ("Hosts that use volumes", &["sdc", "nvme-host", "sdt"]),
     ("System and access", &["system", "user", "project", "join-token", "audit"]),
     ("Shell", &["completion", "man"]),

@@ -1,4 +1,4 @@
-//! `scli rehearse`: a data server behaves as if it had failed, while a volume that is made for it is written and read.
+//! `scli rehearse`: a data server or a zone behaves as if it had failed, while a volume that is made for it is written and read.
 //!
 //! Always true: nothing of it is left, however it ends. What a killed one leaves, the next one removes.
 
@@ -22,6 +22,7 @@ use mdm_api::limits::REHEARSAL_MS;
 use mdm_api::model::{AccessMode, Sds, StoragePool};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::space::UNIT_BYTES;
+use mdm_api::zone::ZoneCommand;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -53,10 +54,10 @@ const COMPLETE_WITHIN: Duration = Duration::from_secs(120);
 
 pub fn command() -> Command {
     Command::new(NAME)
-        .about("Rehearse the failure of a data server, and measure how long writes wait")
-        .arg(Arg::new("sds").help("The data server; default: the first one that `scli can stop` allows"))
+        .about("Rehearse the failure of a data server or a zone, and measure how long writes wait")
+        .arg(Arg::new("sds").help("The data server or zone; default: the first server that `scli can stop` allows"))
         .after_help(
-            "The server stops responding for 5 seconds. Writes of all volumes pause for a moment, as in a real failure. Needs the role \
+            "The server, or each server of the zone, stops responding for 5 seconds. Writes of all volumes pause for a moment, as in a real failure. Needs the role \
              Administrator. Run it on a host with a data client.",
         )
 }
@@ -69,12 +70,12 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches) -> anyhow::Result<Out
         bail!(mdm_api::project::outside_project(project));
     }
     let host = Host::find(&view)?;
-    let sds = match choose(&session, &view, given.get_one::<String>("sds").map(String::as_str)).await? {
-        Ok(sds) => sds,
+    let failure = match choose(&session, &view, given.get_one::<String>("sds").map(String::as_str)).await? {
+        Ok(failure) => failure,
         Err(refusal) => return Ok(answer::advice(refusal)),
     };
     remove_remains(&session, &host, &view).await?;
-    let pool = pool_of(&view, sds)?;
+    let pool = pool_of(&view, &failure)?;
     let (chunks, pool) = (chunks(pool.pool.pg_count, pool.data_room()), &pool.pool);
     ensure!(
         chunks > 0,
@@ -85,7 +86,7 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches) -> anyhow::Result<Out
     let rehearsed = match host.serve(&session, volume, AccessMode::ReadWrite).await {
         Ok(served) => {
             let served = served.ours();
-            let rehearsed = rehearse(&session, sds, pool, chunks, &served).await;
+            let rehearsed = rehearse(&session, &failure, pool, chunks, &served).await;
             host.release(&session, served).await.and(rehearsed)
         }
         Err(error) => Err(error),
@@ -93,42 +94,68 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches) -> anyhow::Result<Out
     let removed = remove(&session, volume).await;
     let seen = rehearsed?;
     removed?;
-    Ok(seen.outcome(&sds.name))
+    Ok(seen.outcome(&failure))
 }
 
-/// The server that is meant, or why it must not fail now.
-async fn choose<'a>(
-    session: &Session,
-    view: &'a SystemView,
-    name: Option<&str>,
-) -> anyhow::Result<Result<&'a Sds, Advice>> {
+/// What is to fail.
+struct Failure {
+    /// `sds` or `zone`.
+    noun: &'static str,
+    name: String,
+    object: ObjectRef,
+    servers: Vec<SdsId>,
+    order: AdminCommand,
+}
+
+impl Failure {
+    fn of_server(sds: &Sds) -> Self {
+        let object = ObjectRef(sds.id.to_string());
+        let order = AdminCommand::RehearseFailure { sds: object.clone() };
+        Self { noun: "sds", name: sds.name.clone(), object, servers: vec![sds.id], order }
+    }
+
+    fn of_zone(view: &SystemView, text: &str) -> Option<Self> {
+        let zone = view.system.zones.find(text)?;
+        let servers = view.sds.iter().filter(|sds| sds.zone == Some(zone)).map(|sds| sds.id).collect();
+        let object = ObjectRef(zone.to_string());
+        let order = AdminCommand::Zone(ZoneCommand::Rehearse { zone: object.clone() });
+        Some(Self { noun: "zone", name: view.system.zones.name(zone).to_owned(), object, servers, order })
+    }
+}
+
+/// The server or zone that is meant, or why it must not fail now.
+async fn choose(session: &Session, view: &SystemView, name: Option<&str>) -> anyhow::Result<Result<Failure, Advice>> {
     let is_meant = |sds: &&Sds| match name {
         Some(name) => ask::means(name, &sds.name, sds.id),
         None => sds.connected && view.devices.iter().any(|device| device.device.sds == sds.id),
     };
+    let mut meant = Vec::from_iter(view.sds.iter().filter(is_meant).map(Failure::of_server));
+    if meant.is_empty() {
+        meant.extend(name.and_then(|name| Failure::of_zone(view, name)));
+    }
     let mut refusal = None;
-    for sds in view.sds.iter().filter(is_meant) {
-        let question = Question { plan: Plan::Stop, objects: vec![ObjectRef(sds.id.to_string())] };
+    for failure in meant {
+        let question = Question { plan: Plan::Stop, objects: vec![failure.object.clone()] };
         let QueryAnswer::May(advice) = ask::query(session, Query::May(question)).await? else {
             bail!("unexpected answer")
         };
         if advice.may {
-            return Ok(Ok(sds));
+            return Ok(Ok(failure));
         }
         // People know servers by their names.
-        let message = advice.message.replace(&sds.id.to_string(), &sds.name);
+        let message = advice.message.replace(&failure.object.0, &failure.name);
         refusal.get_or_insert(Advice { message, ..advice });
     }
     match (refusal, name) {
         (Some(refusal), _) => Ok(Err(refusal)),
-        (None, Some(name)) => bail!("there is no data server {name}: see `scli sds list`"),
+        (None, Some(name)) => bail!("there is no data server or zone {name}: see `scli sds list` and `scli zone list`"),
         (None, None) => bail!("there is no data server with a device"),
     }
 }
 
-fn pool_of<'a>(view: &'a SystemView, sds: &Sds) -> anyhow::Result<&'a StoragePoolView> {
-    let mut devices = view.devices.iter().map(|device| &device.device);
-    let device = devices.find(|device| device.sds == sds.id).with_context(|| format!("{} has no device", sds.name))?;
+fn pool_of<'a>(view: &'a SystemView, failure: &Failure) -> anyhow::Result<&'a StoragePoolView> {
+    let device = view.devices.iter().map(|own| &own.device).find(|device| failure.servers.contains(&device.sds));
+    let device = device.with_context(|| format!("{} has no device", failure.name))?;
     view.storage_pools
         .iter()
         .find(|pool| pool.pool.id == device.pool)
@@ -196,7 +223,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn outcome(&self, name: &str) -> Outcome {
+    fn outcome(&self, Failure { noun, name, .. }: &Failure) -> Outcome {
         let Self { writes, longest, complete_after } = self;
         let seconds = REHEARSAL_MS / 1000;
         let findings = vec![
@@ -208,7 +235,7 @@ impl Seen {
             Finding::new("Content", format!("Every block holds the data last written to it, after {writes} writes.")),
         ];
         let object = json!({
-            "sds": name,
+            *noun: name,
             "longest_wait_ms": longest.as_millis() as u64,
             "complete_after_ms": complete_after.as_millis() as u64,
             "writes": writes,
@@ -223,7 +250,7 @@ impl Seen {
 
 async fn rehearse(
     session: &Session,
-    sds: &Sds,
+    failure: &Failure,
     pool: &StoragePool,
     chunks: u64,
     served: &Served,
@@ -238,7 +265,7 @@ async fn rehearse(
     }
     let watched = async {
         tokio::select! {
-            complete_after = watch(session, sds, pool, chunks, &counts) => complete_after,
+            complete_after = watch(session, failure, pool, chunks, &counts) => complete_after,
             Some(ended) = writers.join_next() => {
                 ended??;
                 bail!("the test writes stopped before the rehearsal was complete")
@@ -291,10 +318,10 @@ fn block(chunk: u64, round: u64) -> Vec<u8> {
     words.flat_map(|word| ((chunk << 48) ^ (round << 16) ^ word).to_le_bytes()).collect()
 }
 
-/// Has the server fail, and waits until all is as before. Says how long that took once it was back.
+/// Has the servers fail, and waits until all is as before. Says how long that took once it was back.
 async fn watch(
     session: &Session,
-    sds: &Sds,
+    failure: &Failure,
     pool: &StoragePool,
     chunks: u64,
     counts: &Counts,
@@ -303,17 +330,17 @@ async fn watch(
     while counts.writes.load(Ordering::Relaxed) < 2 * chunks {
         tokio::time::sleep(PAUSE).await;
     }
-    let before = look(session, sds.id, pool).await?.missing;
+    let before = look(session, failure, pool).await?.missing;
     counts.longest_us.store(0, Ordering::Relaxed);
-    ask::command(session, AdminCommand::RehearseFailure { sds: ObjectRef(sds.id.to_string()) }).await?;
+    ask::command(session, failure.order.clone()).await?;
     let ordered = Instant::now();
-    while look(session, sds.id, pool).await?.is_connected {
-        ensure!(ordered.elapsed() < MISSED_WITHIN, "SDS {} did not disconnect: see its log", sds.name);
+    while look(session, failure, pool).await?.is_connected {
+        ensure!(ordered.elapsed() < MISSED_WITHIN, "{} did not disconnect: see its log", failure.name);
         tokio::time::sleep(PAUSE).await;
     }
     let mut back = None;
     loop {
-        let now = look(session, sds.id, pool).await?;
+        let now = look(session, failure, pool).await?;
         if now.is_connected {
             let back = back.get_or_insert_with(Instant::now);
             if now.missing <= before {
@@ -329,21 +356,21 @@ async fn watch(
     }
 }
 
-/// How the server and its pool do.
+/// How the servers and their pool do.
 struct Look {
     is_connected: bool,
     /// Placement groups that lack a copy.
     missing: u32,
 }
 
-async fn look(session: &Session, sds: SdsId, pool: &StoragePool) -> anyhow::Result<Look> {
+async fn look(session: &Session, failure: &Failure, pool: &StoragePool) -> anyhow::Result<Look> {
     let view = ask::system_view(session).await?;
     let pool = view
         .storage_pools
         .iter()
         .find(|known| known.pool.id == pool.id)
         .context("the storage pool no longer exists")?;
-    let is_connected = view.sds.iter().any(|known| known.id == sds && known.connected);
+    let is_connected = view.sds.iter().filter(|known| failure.servers.contains(&known.id)).all(|known| known.connected);
     Ok(Look { is_connected, missing: pool.degraded_pgs + pool.unavailable_pgs })
 }
 

@@ -28,8 +28,13 @@ fn layout(command: &str) -> Option<Layout> {
     let of = |identity, main, extra| Some(Layout { identity, main, extra });
     let named = |main, extra| of(&["id", "name"], main, extra);
     match command {
-        "mdm list" => named(&["leader", "connected", "version"], &["role", "address", "voter"]),
+        "mdm list" => named(&["leader", "connected", "version"], &["role", "zone", "address", "voter"]),
         "protection-domain list" => named(&["storage_pools", "sds", "transport"], &[]),
+        "zone list" => of(
+            &["name"],
+            &["state", "can_fail", "data_servers", "managers"],
+            &["preferred", "capacity_bytes", "used_bytes", "id"],
+        ),
         "fault-set list" => named(&["protection_domain", "sds"], &[]),
         "storage-pool list" => named(
             &["data_capacity_bytes", "data_free_bytes", "saved_bytes", "can_heal"],
@@ -45,11 +50,12 @@ fn layout(command: &str) -> Option<Layout> {
                 "layout",
             ],
         ),
-        "sds list" => {
-            named(&["connected", "maintenance", "version"], &["addresses", "devices", "fault_set", "protection_domain"])
-        }
+        "sds list" => named(
+            &["connected", "maintenance", "version"],
+            &["zone", "addresses", "devices", "fault_set", "protection_domain"],
+        ),
         "host list" => {
-            named(&["state", "capacity_bytes", "used_bytes"], &["address", "devices", "processes", "version"])
+            named(&["state", "capacity_bytes", "used_bytes"], &["zone", "address", "devices", "processes", "version"])
         }
         "device list" => named(
             &["sds", "state"],

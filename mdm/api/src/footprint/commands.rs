@@ -20,6 +20,7 @@ use crate::recovery::RecoveryCommand;
 use crate::replication::{GroupChange, ReplicationCommand};
 use crate::share::ShareCommand;
 use crate::trash::TrashCommand;
+use crate::zone::ZoneCommand;
 
 impl AdminCommand {
     /// What it does to volumes, what it creates and stores, and which feature it needs.
@@ -96,6 +97,10 @@ impl AdminCommand {
             Self::ChangePolicy { change, .. } => of_policy(change),
 
             // Storage pools.
+            Self::AddStoragePool { name, copies: 4, .. } | Self::AddStoragePoolOfMedia { name, copies: 4, .. } => {
+                four_copies().names([name]).adds_metadata()
+            }
+            Self::SetStoragePool { copies: 4, .. } | Self::ConfigureStoragePool { copies: 4, .. } => four_copies(),
             Self::AddStoragePoolOfMedia { name, layout: LayoutKind::Local, .. } => {
                 local().names([name]).adds_metadata()
             }
@@ -189,6 +194,7 @@ impl AdminCommand {
                 on_volume(ErasureCoding, Use::SetCoding, volume).servers(ErasureCoding, "erasure coding")
             }
             Self::Trash(command) => of_trash(command),
+            Self::Zone(command) => of_zone(command),
             Self::Share(ShareCommand::AddUser { volume, sdc, .. }) => {
                 on_volume(Shares, Use::Share, volume).client(sdc).adds_metadata()
             }
@@ -303,6 +309,24 @@ fn of_recovery(command: &RecoveryCommand) -> Footprint<'_> {
         | RecoveryCommand::ResumePool { .. }
         | RecoveryCommand::FreeOrphan { .. }
         | RecoveryCommand::AcknowledgeRescue => Footprint::of(Feature::KeptCopies),
+    }
+}
+
+fn four_copies() -> Footprint<'static> {
+    Footprint::of(Feature::Zones).servers(Feature::Zones, "support for four copies")
+}
+
+fn of_zone(command: &ZoneCommand) -> Footprint<'_> {
+    let zones = Footprint::of(Feature::Zones);
+    match command {
+        // A rescue reads the zones from the maps that data servers have stored.
+        ZoneCommand::Set { zone, .. } => zones.servers(Feature::Zones, "zones").names([zone]),
+        ZoneCommand::Rename { name, .. } => zones.names([name]),
+        ZoneCommand::Leave { .. }
+        | ZoneCommand::Prefer { .. }
+        | ZoneCommand::Maintain { .. }
+        | ZoneCommand::Rehearse { .. }
+        | ZoneCommand::EndMaintenance { .. } => zones,
     }
 }
 

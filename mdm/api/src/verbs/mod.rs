@@ -18,6 +18,7 @@ mod replication;
 mod shares;
 mod table;
 mod trash;
+mod zones;
 
 pub use arguments::{Argument, Kind, Values};
 pub use quantities::{parse_rate, parse_size, parse_span};
@@ -37,6 +38,7 @@ use crate::replication::ReplicationCommand;
 pub static VERBS: &[Verb] = &joined::<
     {
         table::VERBS.len()
+            + zones::VERBS.len()
             + coding::VERBS.len()
             + trash::VERBS.len()
             + shares::VERBS.len()
@@ -49,6 +51,7 @@ pub static VERBS: &[Verb] = &joined::<
     },
 >([
     table::VERBS,
+    zones::VERBS,
     coding::VERBS,
     trash::VERBS,
     shares::VERBS,
@@ -60,7 +63,7 @@ pub static VERBS: &[Verb] = &joined::<
     access::VERBS,
 ]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 10]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 11]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -218,6 +221,7 @@ fn about_noun(noun: &str) -> &'static str {
         "mdm" => "Metadata managers (MDM)",
         "protection-domain" => "Protection domains: data servers that mirror data among themselves",
         "fault-set" => "Fault sets: data servers that can fail together, such as a rack",
+        "zone" => "Zones: rooms or sites, over which storage pools spread their copies",
         "storage-pool" => "Storage pools: devices that share the same settings",
         "sds" => "Data servers",
         "host" => "Hosts with data servers: all data servers of a host as one server",

@@ -33,8 +33,9 @@ impl Verb {
         match (self.noun, self.verb) {
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
-            ("volume", "where" | "move" | "backup") => false,
+            ("volume", "where" | "backup") => false,
             ("volume" | "snapshot" | "share" | "trash" | "protection" | "status", _)
+            | ("job", "cancel")
             | (
                 "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"
                 | "project",

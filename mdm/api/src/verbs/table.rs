@@ -54,7 +54,7 @@ const BANDWIDTH: Argument =
     optional("bandwidth", Kind::Rate, "Maximum bandwidth per second, such as 100MiB; 0: no limit");
 
 const HOST: Argument = target("host", "The host: its address, or the name of any of its data servers");
-const FOR: Argument = optional("for", Kind::Span, "Maximum duration, such as 30min or 12h; default 1h");
+pub(super) const FOR: Argument = optional("for", Kind::Span, "Maximum duration, such as 30min or 12h; default 1h");
 const PROTECTED: Argument = optional(
     "protected",
     Kind::Flag,
@@ -78,7 +78,7 @@ fn change_address(v: &Values, with_role: fn(AddressRole) -> AddressChange) -> Re
     change(Admin::ChangeSdsAddress { sds: v.object("sds"), address: v.text(ADDRESS.name), change: with_role(role) })
 }
 
-fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
+pub(super) fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
     v.text_opt(FOR.name).map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))
 }
 
@@ -139,7 +139,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "can",
         "stop",
-        "Check whether data servers, managers, clients or hosts can be stopped safely",
+        "Check whether data servers, managers, clients, hosts or zones can be stopped safely",
         &[targets("objects", "Names or addresses; the check assumes that all stop at the same time")],
         MONITOR,
         &[E::NotFound],
@@ -157,7 +157,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "can",
         "lose",
-        "Check whether data would be lost if devices, data servers or hosts failed permanently",
+        "Check whether data would be lost if devices, data servers, hosts or zones failed permanently",
         &[targets("objects", "Names or addresses; the check assumes that all fail at the same time")],
         MONITOR,
         &[E::DeviceNotFound],
@@ -325,12 +325,12 @@ pub(super) const VERBS: &[Verb] = &[
             DOMAIN,
             optional(
                 "copies",
-                Kind::Number { min: 2, max: 3 },
-                "Copies of every block: 2 or 3. Default 3, or 2 if the pool has only two servers or fault sets when it gets its first volume",
+                Kind::Number { min: 2, max: 4 },
+                "Copies of every block: 2 to 4. Default 3, or 2 if the pool has only two servers or fault sets when it gets its first volume",
             ),
             optional(
                 "min-in-sync",
-                Kind::Number { min: 1, max: 3 },
+                Kind::Number { min: 1, max: 4 },
                 "Copies that must be in sync before a write is accepted; default 1 of 2, 2 of 3",
             ),
             optional(
@@ -370,10 +370,10 @@ pub(super) const VERBS: &[Verb] = &[
         "Change the copies, the rebuild speed, the default layout, compression, erasure coding or the settings for disks; the pool can stay in use",
         &[
             target("storage-pool", "The pool"),
-            optional("copies", Kind::Number { min: 2, max: 3 }, "Copies of every block: 2 or 3"),
+            optional("copies", Kind::Number { min: 2, max: 4 }, "Copies of every block: 2 to 4"),
             optional(
                 "min-in-sync",
-                Kind::Number { min: 1, max: 3 },
+                Kind::Number { min: 1, max: 4 },
                 "Copies that must be in sync before a write is accepted; takes effect when all copies are complete",
             ),
             optional(

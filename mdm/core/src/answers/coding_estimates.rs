@@ -63,7 +63,7 @@ fn of_pool(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &Stora
     sum.refusals = sum.figures.schemes.iter().filter_map(|with| refusal(with.scheme)).collect();
     let units = Units::of(slots_in(state, pool.id).map(|(_, slot)| slot));
     let widths = sum.figures.schemes.iter().map(|with| with.scheme.width() as u8).chain([pool.copies]);
-    let unusable = widths.filter(|width| usize::from(*width) <= units.0.len()).map(|width| {
+    let unusable = widths.filter(|width| usize::from(*width) <= units.count()).map(|width| {
         let usable = u128::from(units.usable_bytes(width)) * u128::from(width);
         (width, u64::try_from(units.weight().saturating_sub(usable)).unwrap_or(u64::MAX))
     });

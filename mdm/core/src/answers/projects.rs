@@ -28,7 +28,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
     }
     let is_own = |volume: &VolumeId| state.is_in_project(*volume, project);
     let mut system = view.system;
-    system.rescue_notes = None;
+    (system.rescue_notes, system.zones) = (None, Default::default());
     let mut storage_pools = view.storage_pools;
     for pool in &mut storage_pools {
         (pool.awaited, pool.comparison) = (Vec::new(), None);

@@ -19,7 +19,6 @@ use mdm_api::model::{DeviceState, SdcKind, StoragePool, User, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 
 use crate::answers::alerts::LeaderView;
-use crate::answers::assessment::hosts::Hosts;
 use crate::answers::assessment::{Facts, Summary};
 use crate::observed::Observed;
 use crate::observed::capacity::reserved_bytes;
@@ -27,6 +26,7 @@ use crate::observed::healing::Prospects;
 use crate::observed::nvme::Paths;
 use crate::observed::room::{CopySpace, needs_target, position_bytes, room, striped_bytes};
 use crate::observed::survey::{Row, Survey};
+use crate::observed::topology::Hosts;
 use crate::observed::volume_use::volume_use;
 use crate::planning::reconcile::local::localities;
 use crate::replicated::placement::{ONE, PoolTable};

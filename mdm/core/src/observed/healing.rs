@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::advice::Healing;
-use mdm_api::ids::SdsId;
+use mdm_api::ids::{SdsId, ZoneId};
 use mdm_api::model::StoragePool;
 use mdm_api::mutants::{self, Mutant};
 
@@ -44,19 +44,21 @@ impl Prospects {
         let Some(devices) = Working::of(survey, pool, host_of).filter(|_| !is_unknown) else { return Self::default() };
         let (data, table) = (data_bytes(survey, pool), table_bytes(survey, pool));
         let judge = |loss: Option<Loss>| loss.map_or(Healing::NeedsServer, |loss| devices.needs(data.max(table), loss));
-        let (unit, hosts) = (devices.without_largest_unit(), devices.without_largest_hosts());
-        let host = hosts.iter().flatten().copied().min_by_key(|loss| loss.fits);
-        let of_server = (!hosts.is_empty()).then(|| match judge(host) {
-            _ if judge(unit) == Healing::Possible => Healing::Possible,
+        let worst = |losses: &[Option<Loss>]| losses.iter().flatten().copied().min_by_key(|loss| loss.fits);
+        let judge_all = |losses: &[Option<Loss>]| match judge(worst(losses)) {
             // A rebuild that fills the pool is worse than none.
-            Healing::Possible if hosts.iter().any(Option::is_none) => Healing::NeedsServer,
+            Healing::Possible if losses.iter().any(Option::is_none) => Healing::NeedsServer,
             healing => healing,
-        });
-        let loss = unit.or(host);
+        };
+        let (units, hosts) = (devices.without_largest_units(), devices.without_largest_hosts());
+        let of_unit = judge_all(&units);
+        let of_server =
+            (!hosts.is_empty()).then(|| if of_unit == Healing::Possible { of_unit } else { judge_all(&hosts) });
+        let loss = worst(&units).or(worst(&hosts));
         // Where records run out first, only a part of the space can be used.
         let usable =
             |fits| if table > data { (u128::from(fits) * u128::from(data) / u128::from(table)) as u64 } else { fits };
-        Self { of_unit: Some(judge(unit)), of_server, loss, healable_bytes: loss.map(|loss| usable(loss.fits)) }
+        Self { of_unit: Some(of_unit), of_server, loss, healable_bytes: loss.map(|loss| usable(loss.fits)) }
     }
 
     /// By how many bytes all servers together must grow before the copies fit after [`Self::loss`].
@@ -89,7 +91,7 @@ impl<'a> Working<'a> {
             Some((slot, sds, (slot.unit, host)))
         }));
         let units = Units::of(devices.iter().map(|(slot, ..)| *slot));
-        (!units.0.is_empty()).then_some(Self { survey, pool, devices, units })
+        (units.count() > 0).then_some(Self { survey, pool, devices, units })
     }
 
     /// The fault units that copies and rows need.
@@ -100,13 +102,14 @@ impl<'a> Working<'a> {
     /// The most data that fits without some devices. `None`: too few fault units are left.
     fn fits_without(&self, is_lost: impl Fn(Part) -> bool) -> Option<u64> {
         let rest = Vec::from_iter(self.devices.iter().filter(|(.., part)| !is_lost(*part)).map(|(slot, ..)| *slot));
-        (Units::of(rest.iter().copied()).0.len() >= self.units_needed())
+        (Units::of(rest.iter().copied()).places() >= self.units_needed())
             .then(|| holds_mix(self.survey, &rest, self.pool))
     }
 
-    fn without_largest_unit(&self) -> Option<Loss> {
-        let (unit, _) = self.units.0[0];
-        Some(Loss { unit, server: None, fits: self.fits_without(|(own, _)| own == unit)? })
+    /// The losses of a fault unit among which the worst is; `None` for one that cannot be rebuilt.
+    fn without_largest_units(&self) -> Vec<Option<Loss>> {
+        let loss = |unit| Some(Loss { unit, server: None, fits: self.fits_without(|(own, _)| own == unit)? });
+        self.units.largest().map(loss).collect()
     }
 
     /// The losses of a host among which the worst is; `None` for one that cannot be rebuilt. Empty unless a fault set has several hosts.
@@ -115,14 +118,15 @@ impl<'a> Working<'a> {
         for (slot, sds, part) in &self.devices {
             parts.entry(*part).or_insert((0, *sds)).0 += u128::from(slot.weight);
         }
-        if parts.len() == self.units.0.len() || mutants::is_on(Mutant::NoRebuildWithinFaultSet) {
+        if parts.len() == self.units.count() || mutants::is_on(Mutant::NoRebuildWithinFaultSet) {
             return Vec::new();
         }
-        // Only the largest units can have a copy of every group. Among the others, only the size of a host matters.
-        let largest = Vec::from_iter(self.units.0.iter().take(self.units_needed()).map(|(unit, _)| *unit));
-        let mut worst: BTreeMap<Option<FaultUnit>, (u128, SdsId, Part)> = BTreeMap::new();
+        // Only the largest units can have a copy of every group. Among the others, only the zone and the size of a host matter.
+        let largest = Vec::from_iter(self.units.weights.iter().take(self.units_needed()).map(|(unit, _)| *unit));
+        let mut worst: BTreeMap<(Option<ZoneId>, Option<FaultUnit>), (u128, SdsId, Part)> = BTreeMap::new();
         for (part, (size, sds)) in parts {
-            let known = worst.entry(largest.contains(&part.0).then_some(part.0)).or_insert((size, sds, part));
+            let zone = self.survey.state().sds()[&sds].zone;
+            let known = worst.entry((zone, largest.contains(&part.0).then_some(part.0))).or_insert((size, sds, part));
             if size > known.0 {
                 *known = (size, sds, part);
             }
@@ -145,7 +149,7 @@ impl<'a> Working<'a> {
         // A device holds whole groups, so each new one may leave the space of a group unused.
         let (largest, _) = self.survey.local(self.pool.id).largest;
         let group_bytes = largest.max(data / u64::from(self.pool.pg_count.max(1)));
-        let bytes = bytes + self.units.0.len() as u128 * u128::from(group_bytes);
+        let bytes = bytes + self.units.count() as u128 * u128::from(group_bytes);
         Healing::NeedsBytes(u64::try_from(bytes).unwrap_or(u64::MAX))
     }
 }

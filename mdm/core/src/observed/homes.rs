@@ -109,7 +109,8 @@ impl Homes {
     pub fn note(&mut self, state: &State, sdc: SdcId, report: &IoReport, now: Nanos) {
         if let Some(location) = &report.location {
             let known = location.servers.iter().copied().filter(|sds| state.sds().contains_key(sds));
-            self.locations.insert(sdc, (now, Location { servers: known.take(HOST_SERVERS_MAX).collect() }));
+            let zone = state.sdcs().get(&sdc).and_then(|sdc| sdc.zone);
+            self.locations.insert(sdc, (now, Location { servers: known.take(HOST_SERVERS_MAX).collect(), zone }));
         }
         if self.trees.is_empty() {
             return;

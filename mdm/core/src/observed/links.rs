@@ -58,6 +58,12 @@ impl Observed {
         pairs.filter(|pair| self.is_mutual(state, *pair, lasts)).collect()
     }
 
+    /// The servers that have just said that they cannot reach another one.
+    pub(crate) fn complaining_servers(&self, now: Nanos) -> BTreeSet<SdsId> {
+        let recent = self.cut_off.iter().filter(|(_, cut)| now.ms_since(cut.said_at) < LATELY_MS);
+        recent.map(|((from, _), _)| *from).collect()
+    }
+
     /// The servers to which this one must keep connecting, even if they share no group.
     pub fn probed_peers(&self, state: &State, sds: SdsId, now: Nanos) -> Vec<SdsId> {
         let was_broken = |cut: &Complaint| cut.ms >= BROKEN_AFTER_MS && now.ms_since(cut.said_at) < PROBED_MS;

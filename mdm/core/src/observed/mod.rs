@@ -37,6 +37,7 @@ pub(crate) mod shares;
 pub(crate) mod slowness;
 pub(crate) mod survey;
 pub(crate) mod syncs;
+pub(crate) mod topology;
 pub(crate) mod trash;
 pub mod versions;
 pub(crate) mod volume_use;
@@ -131,6 +132,8 @@ impl Complaint {
 /// What was received and seen.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
+    /// The member that observes.
+    pub(crate) member: MdmId,
     /// The versions that daemons run.
     pub versions: Versions,
     /// Their settings and hosts.
@@ -210,6 +213,11 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Nothing is known yet.
+    pub fn of_member(member: MdmId) -> Self {
+        Self { member, ..Self::default() }
+    }
+
     /// This member leads from now on.
     pub fn lead(&mut self, now: Nanos) {
         self.leader_since = now;

@@ -67,7 +67,7 @@ pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Use) -> u64 {
     // A device holds whole groups.
     let groups = u64::from(pool.pg_count.max(1));
     // The last free place may be beside another copy of the group that needs it.
-    let spare = u64::from(Units::of(usable.iter().copied()).0.len() > usize::from(pool.copies));
+    let spare = u64::from(Units::of(usable.iter().copied()).count() > usize::from(pool.copies));
     let is_placed = |bytes: u64| {
         let whole = usable.iter().map(|slot| Slot { weight: slot.weight / bytes.div_ceil(groups).max(1), ..*slot });
         Units::of(whole).usable_bytes(pool.copies) >= groups + spare

@@ -113,7 +113,7 @@ impl<'a> Survey<'a> {
                 new: new_copies - held.map_or(0, |(_, held)| held.new_local()),
                 kept: kept - state.pgs.kept_local(brief.id, brief.pool).count() as u64,
             };
-            let (slot, is_fit) = (Slot::of(brief, sds), is_fit(brief, sds));
+            let (slot, is_fit) = (Slot::of(brief, sds, state.zone_copies_max(brief.pool)), is_fit(brief, sds));
             survey.by_pool.entry(brief.pool).or_default().push(survey.all.len());
             survey.all.push(Row {
                 id: brief.id,

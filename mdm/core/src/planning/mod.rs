@@ -7,3 +7,4 @@ pub(crate) mod jobs;
 pub mod reconcile;
 pub(crate) mod replication;
 pub mod rescue;
+pub mod seat;

@@ -41,7 +41,10 @@ fn local_volumes_are_read_and_written_as_they_were_released() {
     let convert = Command::Admin(AdminCommand::StartJob { order, sdc: None });
     assert_eq!(convert.since(), Feature::LocalVolumes.log_rules());
     golden.check("Convert", &convert);
-    golden.check("IoReport", &IoReport { location: Some(Location { servers: vec![SdsId(6)] }), ..Default::default() });
+    golden.check(
+        "IoReport",
+        &IoReport { location: Some(Location { servers: vec![SdsId(6)], zone: None }), ..Default::default() },
+    );
     let localities =
         vec![Locality { vtree: VtreeId(11), home: Some((SdcId(9), 75)), state: LocalState::Waiting { left_s: 60 } }];
     golden.check("ViewExtra", &ViewExtra { localities, local_groups: [(FIRST.pool, 4)].into(), ..Default::default() });

@@ -31,6 +31,7 @@ mod replication;
 mod shares;
 mod state;
 mod trash;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -27,7 +27,13 @@ pub(super) fn text(text: &str) -> String {
 }
 
 pub(super) fn system() -> System {
-    System { id: SystemId(0x0102_0304_0506_0708), name: text("system"), rescue_notes: None, takes_batches: false }
+    System {
+        id: SystemId(0x0102_0304_0506_0708),
+        name: text("system"),
+        rescue_notes: None,
+        takes_batches: false,
+        zones: Default::default(),
+    }
 }
 
 pub(super) fn mdm() -> Mdm {
@@ -39,6 +45,7 @@ pub(super) fn mdm() -> Mdm {
         peer_address: text("10.0.0.1:9011"),
         store_id: 77,
         voter: true,
+        zone: None,
     }
 }
 
@@ -95,6 +102,7 @@ pub(super) fn sds() -> Sds {
         maintenance: None,
         rehearsal_s: None,
         address_roles: Default::default(),
+        zone: None,
     }
 }
 
@@ -136,6 +144,7 @@ pub(super) fn sdc() -> Sdc {
         ip: None,
         nvme: None,
         is_replicator: false,
+        zone: None,
     }
 }
 

@@ -40,6 +40,7 @@ pub(super) fn full() -> State {
         replacing: Some(Replacement { from: DeviceId(13), to: DeviceId(14) }),
         new_copies: BTreeSet::new(),
         is_doubled: false,
+        is_crowded: false,
     };
     let registration =
         Registration { nonces: vec![61, 62], refused: vec![(DeviceId(17), text("why"))], removing: true };

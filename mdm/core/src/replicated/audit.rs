@@ -3,7 +3,7 @@
 //! A line names objects as they were called before the change, so that a removed volume can still be found by its name.
 //! What daemons do all the time (configurations of groups, registrations) makes no line.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::address::AddressChange;
 use mdm_api::audit::{AuditFilter, AuditLine, AuditObject, By, clip};
@@ -22,6 +22,7 @@ use mdm_api::recovery::RecoveryCommand;
 use mdm_api::replication::{GroupChange, ReplicationCommand};
 use mdm_api::share::ShareCommand;
 use mdm_api::trash::TrashCommand;
+use mdm_api::zone::ZoneCommand;
 use serde::{Deserialize, Serialize};
 
 use crate::replicated::command::{Command, LeaderCommand, LogEntry, NewToken};
@@ -398,6 +399,7 @@ impl Subject<'_> {
                 let successor = sdc.iter().map(|sdc| self.sdc(sdc));
                 ([self.volume(volume)].into_iter().chain(successor).collect(), String::new())
             }
+            Admin::Zone(command) => self.zone_change(command),
             Admin::Trash(command) => match command {
                 TrashCommand::Put { volume } => (vec![self.volume(volume)], String::new()),
                 TrashCommand::Restore { volume, name, .. } => {
@@ -511,6 +513,29 @@ impl Subject<'_> {
             invited => invited.to_string(),
         };
         object("join-token", JoinToken::id_of(&made.digest), &invited)
+    }
+
+    fn zone_change(&self, command: &ZoneCommand) -> (Vec<AuditObject>, String) {
+        let zones = self.state.zones();
+        let zone = |text: &str| {
+            zones.find(text).map_or_else(|| object("zone", 0, text), |id| object("zone", id.0, zones.name(id)))
+        };
+        let names = |daemons: &[ObjectRef]| {
+            let name = |own| {
+                [self.sds(own), self.mdm(own)].into_iter().find(|found| found.id != 0).unwrap_or_else(|| self.sdc(own))
+            };
+            named(BTreeSet::from_iter(daemons.iter().map(|own| name(own).name)))
+        };
+        match command {
+            ZoneCommand::Set { zone: name, hosts } => (vec![zone(name)], names(hosts)),
+            ZoneCommand::Leave { hosts } => (vec![self.system()], names(hosts)),
+            ZoneCommand::Rename { zone: own, name } => (vec![zone(&own.0)], format!("new name {name}")),
+            ZoneCommand::Prefer { zone: None } => (vec![self.system()], "none".to_owned()),
+            ZoneCommand::Maintain { zone: own, for_s } => (vec![zone(&own.0)], format!("for {for_s} s")),
+            ZoneCommand::Prefer { zone: Some(own) }
+            | ZoneCommand::EndMaintenance { zone: own }
+            | ZoneCommand::Rehearse { zone: own } => (vec![zone(&own.0)], String::new()),
+        }
     }
 
     fn replication(&self, command: &ReplicationCommand) -> (Vec<AuditObject>, String) {

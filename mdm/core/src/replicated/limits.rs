@@ -122,6 +122,9 @@ pub const FULL_KEPT_MS: u64 = 60_000;
 /// How long a device must have been reported as stalled before its groups are led elsewhere.
 pub const STALLED_MS: u64 = 1500;
 
+/// A group with one copy waits for a lost zone so many times as long as for a lost server: 30 minutes by default.
+pub(crate) const ZONE_GRACES: u64 = 30;
+
 /// The copies of a slow device move away if they fill the other devices to at most this level.
 pub(crate) const EVACUATE_PERCENT: u64 = 75;
 

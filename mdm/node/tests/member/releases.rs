@@ -5,6 +5,7 @@ use mdm_api::command::{AdminCommand, DaemonCommand};
 use mdm_api::control::{LOG_RULES, LOG_RULES_MIN, PeerRole, RequestError};
 use mdm_api::feature::Feature;
 use mdm_api::ids::MdmId;
+use mdm_api::zone::ZoneCommand;
 use mdm_node::Event;
 
 use super::harness::World;
@@ -103,6 +104,24 @@ fn refusal(answer: Answer) -> String {
         Some(Err(RequestError::Refused(error))) => error.to_string(),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn zones_and_four_copies_are_refused_while_a_manager_runs_release_0_5() {
+    let (mut world, leader, _) = mixed();
+    let tool = world.admin(leader);
+    command(world.call(leader, tool, add_domain(7, "d"), 200));
+    let (name, addresses) = ("s".to_owned(), vec!["h:7072".to_owned()]);
+    let add = AdminCommand::AddSds { name, protection_domain: None, fault_set: None, addresses };
+    command(world.call(leader, tool, admin(8, add), 200));
+    let set = AdminCommand::Zone(ZoneCommand::Set { zone: "room-a".to_owned(), hosts: vec!["s".into()] });
+    let name = "p".to_owned();
+    let pool = AdminCommand::AddStoragePool { name, protection_domain: None, copies: 4, min_isr: 0, pg_count: 8 };
+    for (number, order) in [(9, set), (10, pool)] {
+        let text = refusal(world.call(leader, tool, admin(number, order), 200));
+        assert!(text.contains("upgrade"), "{text}");
+    }
+    assert_eq!(world.node(leader).state().log_rules(), LOG_RULES_MIN);
 }
 
 #[test]

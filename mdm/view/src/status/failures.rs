@@ -76,6 +76,9 @@ fn any_server(view: &SystemView) -> String {
             "Any one server can fail. In pool {name}, its {} are rebuilt only if its fault set has another working server.",
             parts(pool)
         ),
+        _ if pool.pool.extra.zone_copies_max.is_some() => format!(
+            "Any one server can fail. Its copies can then be missing until it is back: in pool {name}, a zone has no spare server."
+        ),
         _ if pool.pool.scheme().is_some() => format!(
             "Any one server can fail. Its shards are then missing until it is back: pool {name} has no spare server for them."
         ),

@@ -20,6 +20,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
 use mdm_api::io::Waiting;
 use mdm_api::latency::{ClientTimes, ReadWrite};
+use mdm_api::location::Location;
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
 use mdm_net::gate::Gate;
@@ -164,6 +165,7 @@ pub(super) struct EventLoop {
     system: SystemId,
     sdc: SdcId,
     map: Arc<ClusterMap>,
+    location: watch::Receiver<Option<Location>>,
     sessions: BTreeMap<u16, SessionEntry>,
     last_session_index: u16,
     /// No closed session has used a tag above.
@@ -186,13 +188,20 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     /// Must run inside the runtime that does what is no I/O.
-    pub fn new(cluster: Arc<dyn Cluster>, system: SystemId, sdc: SdcId, threads: Threads) -> Self {
+    pub fn new(
+        cluster: Arc<dyn Cluster>,
+        system: SystemId,
+        sdc: SdcId,
+        threads: Threads,
+        location: watch::Receiver<Option<Location>>,
+    ) -> Self {
         let map = cluster.map().borrow().clone();
         Self {
             cluster,
             system,
             sdc,
             map,
+            location,
             sessions: BTreeMap::new(),
             last_session_index: 0,
             tag_floor: 0,
@@ -252,6 +261,11 @@ impl EventLoop {
                 self.follow_transport();
                 self.events.extend(self.sessions.keys().map(|session_index| (*session_index, Event::Map)));
             }
+            if self.location.has_changed().unwrap_or(false)
+                && let Some(location) = &*self.location.borrow_and_update()
+            {
+                self.sessions.values_mut().for_each(|entry| entry.session.set_location(location));
+            }
             self.handle_link_events();
             batch.drain(..).for_each(|command| self.handle_command(command));
             if clean {
@@ -301,7 +315,7 @@ impl EventLoop {
                     let entry = self.sessions.get_mut(&session_index);
                     if let Some(entry) = entry.filter(|entry| entry.pool == pool) {
                         entry.renewed = false;
-                        let is_local = self.links.get(&key).is_some_and(Link::has_local_reads);
+                        let is_local = self.links.get(&key).is_some_and(Link::is_local);
                         let event = if is_local { Event::OpenedLocally } else { Event::Opened };
                         self.events.push_back((session_index, event(sds, handle)));
                     }
@@ -427,7 +441,8 @@ impl EventLoop {
             .ok_or(IoError::Busy)?;
         let generation = opening.generation;
         let identity = Identity { volume, sdc, generation, session_index, first_tag: self.tag_floor };
-        let session = Session::new(identity, policy, &self.map)?;
+        let mut session = Session::new(identity, policy, &self.map)?;
+        self.location.borrow().iter().for_each(|location| session.set_location(location));
         let pool = session.pool();
         let state = VolumeState { size_bytes: session.size_bytes(), access: session.access(), failed: None };
         let (state, watcher) = watch::channel(state);

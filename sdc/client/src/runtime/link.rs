@@ -91,8 +91,8 @@ impl Link {
         matches!(self.state, State::Up(_))
     }
 
-    /// True if the server runs on this host, so that its secondaries serve reads.
-    pub fn has_local_reads(&self) -> bool {
+    /// True if the server runs on this host.
+    pub fn is_local(&self) -> bool {
         matches!(&self.state, State::Up(wire) if wire.is_local)
     }
 

@@ -28,13 +28,13 @@ use mdm_api::error::CommandError;
 use mdm_api::ids::{SdcId, SystemId, VolumeId};
 use mdm_api::io::Waiting;
 use mdm_api::latency::{ClientTimes, ReadWrite};
+use mdm_api::location::Location;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub use changes::ChangedBlocks;
 pub use clock::now;
 pub use cluster::{Answer, Cluster, Opening};
-pub use locator::Locator;
 pub use volume::{Pause, Volume, VolumeState};
 
 use crate::io::IoError;
@@ -70,6 +70,7 @@ pub struct Client {
     sdc: SdcId,
     commands: mpsc::Sender<Command>,
     requests: Arc<AtomicU64>,
+    location: watch::Receiver<Option<Location>>,
 }
 
 impl Client {
@@ -88,11 +89,18 @@ impl Client {
     /// as their clients are kept.
     pub fn start_together(runtimes: &[Handle], cluster: &Arc<dyn Cluster>, system: SystemId, sdc: SdcId) -> Vec<Self> {
         let (senders, receivers): (Vec<_>, Vec<_>) = runtimes.iter().map(|_| mpsc::channel(COMMANDS_MAX)).unzip();
+        let location = locator::follow(cluster.map(), sdc);
         let start = |(own, (runtime, receiver)): (usize, (&Handle, _))| {
             let requests = Arc::new(AtomicU64::new(0));
             let threads = Threads::new(&senders, own, Arc::clone(&requests));
-            runtime.spawn(EventLoop::new(Arc::clone(cluster), system, sdc, threads).run(receiver));
-            Self { cluster: Arc::clone(cluster), sdc, commands: senders[own].clone(), requests }
+            runtime.spawn(EventLoop::new(Arc::clone(cluster), system, sdc, threads, location.clone()).run(receiver));
+            Self {
+                cluster: Arc::clone(cluster),
+                sdc,
+                commands: senders[own].clone(),
+                requests,
+                location: location.clone(),
+            }
         };
         runtimes.iter().zip(receivers).enumerate().map(start).collect()
     }
@@ -100,6 +108,11 @@ impl Client {
     /// I/Os that its event loop has taken on, for its own volumes and for those of others.
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Where it runs. `None` until the cluster map gives it a reason to find out.
+    pub fn location(&self) -> Option<Location> {
+        self.location.borrow().clone()
     }
 
     /// Its volumes whose requests hang.

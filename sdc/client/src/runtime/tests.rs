@@ -154,6 +154,7 @@ fn first_map(address: SocketAddr) -> Vec<MapObject> {
             maintenance: None,
             rehearsal_s: None,
             address_roles: Default::default(),
+            zone: None,
         }),
         MapObject::Device(Device {
             id: DeviceId(1),

@@ -8,6 +8,7 @@ use sds_api::block::ChunkId;
 use sds_api::client::ClientRequest;
 use sds_api::open::OpenRefusal;
 
+use super::local::Reader;
 use super::operation::backoff_ms;
 use super::piece::{Piece, Slot, State, Work};
 use super::trim::{Trim, TrimMethod};
@@ -48,7 +49,8 @@ impl Session {
                 was_sent: false,
                 has_lost_send: false,
                 state: State::Ready,
-                is_at_secondary: false,
+                reader: Reader::Undecided,
+                zone_waits: 0,
                 attempts: 0,
                 resends: 0,
                 damaged: 0,
@@ -90,7 +92,7 @@ impl Session {
         }
         let pg = PgId { pool: self.geometry.layout.pool(), index: piece.group };
         if group.routed_by != Some(step.map.revision()) {
-            group.find_route(step.map, pg);
+            group.find_route(step.map, pg, &self.location);
         }
         let Some(route) = group.route else { return self.back_off(step, slot) };
         match self.paths.get(&route.sds).copied() {
@@ -133,7 +135,7 @@ impl Session {
         if !piece.was_sent {
             piece.first_watermark = group.oldest_unacked();
         }
-        piece.was_sent = true;
+        (piece.was_sent, piece.reader) = (true, Reader::Primary);
         piece.state = State::Sent { sds, tag, at: step.now, handle };
         self.sent.push(tag, slot);
         self.next_check = self.next_check.min(step.now.plus_ms(SILENCE_CHECK_MS));
@@ -152,9 +154,7 @@ impl Session {
     /// Takes a piece out of the structure that its state names.
     pub(super) fn unlink(&mut self, slot: Slot) {
         let Some(piece) = self.pieces.get_mut(slot) else { return };
-        if std::mem::take(&mut piece.is_at_secondary) {
-            self.read_balance.release(piece);
-        }
+        self.read_balance.release(piece);
         match piece.state {
             State::Ready | State::Held | State::Passed | State::Parked(_) => {}
             State::Queued => {
@@ -288,7 +288,7 @@ impl Session {
         let pg = PgId { pool: self.geometry.layout.pool(), index };
         let Some(group) = self.groups.get_mut(&index) else { return };
         let old = group.route;
-        group.find_route(step.map, pg);
+        group.find_route(step.map, pg, &self.location);
         let new = group.route;
         if step.map.pg(pg).is_some_and(|held| group.redirected.as_ref().is_some_and(|newer| newer.epoch <= held.epoch))
         {
@@ -297,7 +297,7 @@ impl Session {
         let leads = |route: crate::route::Route| (route.sds, route.term);
         let changed = old.map(leads) != new.map(leads);
         if old != new {
-            self.make_ready_all(|piece| piece.group == index && piece.is_at_secondary);
+            self.make_ready_all(|piece| piece.group == index && piece.reader.is_secondary());
         }
         let Some(new) = new.filter(|_| changed) else { return };
         if let Some(Path::Closed { retry_at, .. }) = self.paths.get_mut(&new.sds) {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Nanos, RequestNumber, Revision};
 use mdm_api::ids::{PgId, SdsId};
+use mdm_api::location::{Distance, Location};
 use mdm_api::map::ClusterMap;
 use smallvec::SmallVec;
 
@@ -26,8 +27,10 @@ pub(super) struct Group {
     pub redirected: Option<PgConfig>,
     /// Where requests went last.
     pub route: Option<Route>,
-    /// The servers of the members that may serve reads besides the primary.
-    pub secondaries: SmallVec<SdsId, 2>,
+    /// The servers of the members that may serve reads besides the primary. True: it is in this client's zone, and the primary is not.
+    pub secondaries: SmallVec<(SdsId, bool), 3>,
+    /// Such a server is in a named zone, which reads should not leave.
+    pub is_led_in_other_zone: bool,
     /// The map that both were read from.
     pub routed_by: Option<Revision>,
     /// No read goes to a secondary before this.
@@ -43,6 +46,7 @@ impl Default for Group {
             redirected: None,
             route: None,
             secondaries: SmallVec::new(),
+            is_led_in_other_zone: false,
             routed_by: None,
             local_again: Nanos(0),
         }
@@ -51,10 +55,16 @@ impl Default for Group {
 
 impl Group {
     /// Looks its members up.
-    pub fn find_route(&mut self, map: &ClusterMap, pg: PgId) {
+    pub fn find_route(&mut self, map: &ClusterMap, pg: PgId, location: &Location) {
         let config = newest(map, pg, self.redirected.as_ref());
         self.route = config.and_then(|config| route(map, config));
-        self.secondaries = config.into_iter().flat_map(|config| secondaries(map, config)).collect();
+        let is_near =
+            |sds| map.sds(sds).is_some_and(|sds| location.distance(sds, |id| map.sds(id)) < Distance::Elsewhere);
+        let is_led_far = self.route.is_some_and(|route| !is_near(route.sds));
+        let others = config.into_iter().flat_map(|config| secondaries(map, config));
+        self.secondaries = others.map(|sds| (sds, is_led_far && is_near(sds))).collect();
+        let is_named = |sds| map.sds(sds).is_some_and(|sds| sds.zone.is_some());
+        self.is_led_in_other_zone = self.secondaries.iter().any(|(sds, is_nearer)| *is_nearer && is_named(*sds));
         self.routed_by = Some(map.revision());
     }
 

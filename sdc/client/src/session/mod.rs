@@ -41,6 +41,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mdm_api::epoch::{AttachGeneration, Nanos, Revision, SnapSeq};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::latency::{ClientTimes, ReadWrite};
+use mdm_api::location::Location;
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
 use sds_api::block::BLOCK_BYTES;
@@ -135,6 +136,7 @@ pub struct Session {
     /// When a server last said "no space".
     no_space_at: Nanos,
     read_balance: local::ReadBalance,
+    location: Location,
     /// Pieces in state `Waiting`.
     waiting: BTreeSet<(Nanos, Slot)>,
     deadlines: BTreeSet<(Nanos, IoId)>,
@@ -196,6 +198,7 @@ impl Session {
             strays: Strays::default(),
             no_space_at: Nanos(0),
             read_balance: Default::default(),
+            location: Location::default(),
             waiting: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             next_check: Nanos::NEVER,
@@ -226,6 +229,14 @@ impl Session {
                 Ready::Feed(id) => self.feed(now, id),
                 Ready::Piece(slot) => self.dispatch(&mut step, slot),
             }
+        }
+    }
+
+    /// Says where this client runs. Later reads prefer the copies in its zone.
+    pub fn set_location(&mut self, location: &Location) {
+        if self.location != *location {
+            self.location.clone_from(location);
+            self.groups.values_mut().for_each(|group| group.routed_by = None);
         }
     }
 
@@ -432,7 +443,7 @@ impl Session {
             if unanswered_ms >= SILENCE_MS {
                 silent.insert(sds);
             }
-            if piece.is_at_secondary && unanswered_ms >= LOCAL_SILENCE_MS {
+            if piece.reader.is_secondary() && unanswered_ms >= LOCAL_SILENCE_MS {
                 for_primary.push(slot);
             } else if unanswered_ms >= RESEND_MS << piece.resends.min(RESEND_DOUBLINGS_MAX) {
                 forgotten.push(slot);

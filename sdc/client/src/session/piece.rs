@@ -106,8 +106,9 @@ pub(super) struct Piece {
     /// A send got no answer, so it may still reach a server.
     pub has_lost_send: bool,
     pub state: State,
-    /// It is on its way to a secondary.
-    pub is_at_secondary: bool,
+    pub reader: super::local::Reader,
+    /// How often it has waited for a secondary in this zone.
+    pub zone_waits: u8,
     /// Times it was told to come again, since it last looked better.
     pub attempts: u32,
     /// Times it was sent again because no answer came, though its connection lived.

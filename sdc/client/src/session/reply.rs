@@ -6,6 +6,7 @@ use sds_api::block::BlockRange;
 use sds_api::client::{ClientAnswer, ClientError, ClientReply};
 use sds_api::client_codec::piece_checksums;
 
+use super::local::Reader;
 use super::operation::Outcome;
 use super::piece::{Piece, Slot, State, Work};
 use super::{Action, Path, Ready, Session, Step};
@@ -36,11 +37,11 @@ impl Session {
         if let Some(Path::Open { attempts, is_local, .. }) = self.paths.get_mut(&sds) {
             *attempts = 0;
             if matches!(piece.work, Work::Read) && reply.result.is_ok() {
-                self.read_balance.answered(*is_local, sent_at, step.now);
+                self.read_balance.answered(*is_local || piece.reader == Reader::Near, sent_at, step.now);
             }
         }
         self.sent.remove(reply.tag);
-        let is_at_secondary = piece.is_at_secondary;
+        let is_at_secondary = piece.reader.is_secondary();
         // A server answers the question of a trim also for a reader.
         let may_not_trim = matches!(piece.work, Work::Find { .. }) && self.access == AccessMode::ReadOnly;
         match reply.result.map(|answer| accept(piece, answer)) {
@@ -56,6 +57,7 @@ impl Session {
                 self.complete_piece(step, slot, Ok(outcome));
             }
             Err(ClientError::UnknownHandle) if is_at_secondary => self.reopen(step, (sds, handle), slot),
+            Err(error) if is_at_secondary => self.secondary_refused(step, slot, &error),
             _ if is_at_secondary => self.ask_primary(step, slot),
             Ok(Err(Misfit::Damaged)) => self.damaged(step, slot),
             Ok(Err(Misfit::Protocol)) => {

@@ -248,6 +248,7 @@ fn a_session_forgets_a_snapshot_that_was_lost_in_a_rescue() {
         name: String::new(),
         rescue_notes: Some(notes),
         takes_batches: false,
+        zones: Default::default(),
     };
     world.change_map(vec![mdm_api::map::MapObject::System(system), volume(SIZE, SnapSeq(0))]);
     world.write(0, CELL);

@@ -14,7 +14,7 @@ use mdm_api::epoch::{Epoch, Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId, StoragePoolId, VtreeId};
 use mdm_api::map::{MapDelta, MapKey, MapObject};
 use mdm_api::mutants::{self, Mutant};
-use sds_api::client::{ClientOperation, ClientRequest};
+use sds_api::client::{ClientError, ClientOperation, ClientRequest};
 use sds_api::peer::{LEASE_GROUPS_MAX, PeerFrame, ReadGrantKind, ReadGrantMessage};
 use sds_replica::Role;
 
@@ -46,7 +46,7 @@ pub(crate) struct ReadGrants {
     /// Secondaries here that clients have asked for reads, or are likely to.
     wanted: BTreeSet<(PgId, DeviceId)>,
     pools: BTreeMap<StoragePoolId, PoolReads>,
-    /// Many were added to `wanted` since the last round.
+    /// Many were added to `wanted` since the last round, or one that a client waits for.
     is_round_due: bool,
     /// Servers that were asked, and until when they may wait for news of this server's map.
     granters: BTreeMap<SdsId, Nanos>,
@@ -203,13 +203,14 @@ impl ReadGrants {
         }
     }
 
-    /// The secondary here that may serve a read. A client that knows the present configuration has chosen it on purpose.
+    /// The secondary here that may serve a read. A client that knows the present configuration has chosen it on purpose. In a named
+    /// zone, it is told to wait for the grants.
     pub(crate) fn secondary(
         &mut self,
         process: &Process,
         replicas: &mut Groups,
         request: &ClientRequest,
-    ) -> Option<DeviceId> {
+    ) -> Option<Result<DeviceId, ClientError>> {
         let (device, group) = replicas.only_of(request.pg)?;
         let is_read = matches!(request.operation, ClientOperation::Read { .. });
         let is_chosen = group.replica.config().is_some_and(|config| config.epoch == request.epoch);
@@ -221,13 +222,14 @@ impl ReadGrants {
         }
         group.read_at = process.now();
         let may_serve = group.replica.holds_read_grants(process.now());
-        if !may_serve {
-            self.wanted.insert((request.pg, device));
+        let is_awaited = !may_serve && process.map().sds(process.sds()).is_some_and(|own| own.zone.is_some());
+        if !may_serve && self.wanted.insert((request.pg, device)) {
+            self.is_round_due |= is_awaited;
         }
         if !request.pg.is_local() {
             self.note_striped_read(process.now(), replicas, request.pg);
         }
-        may_serve.then_some(device)
+        if is_awaited { Some(Err(ClientError::Retry)) } else { may_serve.then_some(Ok(device)) }
     }
 
     fn note_striped_read(&mut self, now: Nanos, replicas: &Groups, pg: PgId) {

@@ -50,6 +50,10 @@ impl Node {
             coding: coding_reports(state, &self.coding),
             coding_estimates: self.estimates.complete(),
             local_groups: self.local_uses.told().to_vec(),
+            silent_peers: state
+                .groups
+                .context()
+                .map_or_else(Vec::new, |own| state.peers.owing(&state.process, &own.leases)),
             small_journals: self.state.devices.small_journals(&state.process),
             threaded_devices: Some(self.state.devices.threaded().collect()),
             dead_after_ms: Some(self.timing().dead_after_ms),

@@ -125,6 +125,13 @@ impl Peers {
         self.all.iter().filter(move |(_, peer)| is_lost(peer)).map(|(sds, _)| *sds)
     }
 
+    /// Servers without a connection, and those that were asked for a lease and have owed it for two rounds.
+    pub(crate) fn owing(&self, process: &Process, leases: &Leases) -> Vec<SdsId> {
+        let is_late = |since| process.now().ms_since(since) >= 2 * process.timing().lease_renew_ms;
+        let owes = |sds: SdsId, peer: &Peer| peer.up.is_none_or(|up| is_late(leases.owed_since(sds, up)));
+        self.all.iter().filter(|(sds, peer)| owes(**sds, peer)).map(|(sds, _)| *sds).collect()
+    }
+
     /// Servers with which leases were exchanged within the last span.
     pub(crate) fn leases_with(&self, now: Nanos, lease_ms: u64) -> Vec<SdsId> {
         let is_recent = |peer: &Peer| peer.last_lease.is_some_and(|at| now.ms_since(at) < lease_ms);

@@ -232,14 +232,9 @@ impl SdcHost {
                 control.ask(core, KEY_REPORT, Request::Io(report), REPORT_TIMEOUT_MS);
             }
             let times: Vec<_> = self.volumes.iter_mut().filter_map(|volume| volume.session()?.take_times()).collect();
-            let location = Location::is_needed(&self.map).then(|| {
-                let machine = self.local_server.map(|node| core.plan.machine_of(node));
-                let is_here = |node: &NodeId| Some(core.plan.machine_of(*node)) == machine;
-                let running = self.map.all_sds().filter(|sds| sds.connected).map(|sds| sds.id);
-                Location {
-                    servers: running.filter(|sds| core.directory.sds_ids.get(sds).is_some_and(is_here)).collect(),
-                }
-            });
+            let location = locate(core, &self.map, self.id, self.local_server);
+            self.volumes.iter_mut().filter_map(|volume| volume.session()).for_each(|own| own.set_location(&location));
+            let location = Location::is_needed(&self.map).then_some(location);
             if !times.is_empty() || location.is_some() {
                 let report = IoReport { span_ms: REPORT_MS, times, location, ..IoReport::default() };
                 control.ask(core, KEY_TIMES, Request::Io(report), REPORT_TIMEOUT_MS);
@@ -395,11 +390,13 @@ impl SdcHost {
     }
 
     fn start_session(&mut self, core: &mut Core, session_index: u16, sdc: SdcId, generation: AttachGeneration) {
+        let location = locate(core, &self.map, self.id, self.local_server);
         let volume = &mut self.volumes[usize::from(session_index) - 1];
         let identity = Identity { volume: volume.id, sdc, generation, session_index, first_tag: self.tag_floor };
-        let Ok(session) = Session::new(identity, Policy::default(), &self.map) else {
+        let Ok(mut session) = Session::new(identity, Policy::default(), &self.map) else {
             return self.close_volume(session_index, core.local(self.node).plus_ms(100));
         };
+        session.set_location(&location);
         (volume.generation, volume.stage) = (Some(generation), Stage::Open(Box::new(session)));
         if let Some(target) = &mut self.target {
             core.watch.target_opened(core.now, (volume.id, sdc), generation, volume.opener);
@@ -642,5 +639,16 @@ impl SdcHost {
             }
             _ => None,
         }
+    }
+}
+
+/// Where a client runs that is on the host of this server.
+fn locate(core: &Core, map: &ClusterMap, sdc: Option<SdcId>, server: Option<NodeId>) -> Location {
+    let machine = server.map(|node| core.plan.machine_of(node));
+    let is_here = |node: &NodeId| Some(core.plan.machine_of(*node)) == machine;
+    let running = map.all_sds().filter(|sds| sds.connected).map(|sds| sds.id);
+    Location {
+        servers: running.filter(|sds| core.directory.sds_ids.get(sds).is_some_and(is_here)).collect(),
+        zone: sdc.and_then(|id| map.sdc(id)?.zone),
     }
 }

@@ -52,6 +52,10 @@ impl World {
                 Remedy::FixLink { from, to } => {
                     [one, other].iter().all(|end| [from, to].map(|it| self.node_of(it)).contains(&Some(*end)))
                 }
+                Remedy::FixZoneLink { from, to } => {
+                    let ends = [from, to].map(|zone| self.nodes_of_zone(view, zone));
+                    [one, other].iter().all(|node| ends.iter().any(|own| own.contains(node)))
+                }
                 _ => false,
             };
             is_away(one) || is_away(other) || facts.remedies.iter().flatten().any(names_both)
@@ -119,7 +123,7 @@ impl World {
         spare.chain(of_stripes).min()
     }
 
-    /// S3: asks whether the host or the fault set of a data server can be stopped, and stops it for a while after a yes.
+    /// S3: asks whether the host, the fault set or the zone of a data server can be stopped, and stops it for a while after a yes.
     pub(crate) fn try_stop(&mut self, place: usize, extent: Extent) -> Result<(), String> {
         let Some(mut view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else {
             return Ok(());
@@ -183,7 +187,7 @@ impl World {
         // Nobody can know of damage that was not read yet, so no copy that may have some must become the last one.
         let (place, extent) = (self.core.plan.damaged_sds, self.draw_extent());
         match self.core.rng.below(if self.statements.filler.is_some() { 2 } else { 6 }) {
-            0 => self.try_loss(place, extent),
+            0 => self.try_loss(place, extent.min(Extent::FaultSet)),
             1 | 2 => self.try_removal(),
             _ => self.try_stop(place, extent),
         }

@@ -1,15 +1,19 @@
 //! An incident: up to three faults that last until an operator repairs them, on top of what the other faults have left.
 
 use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::ids::MdmId;
 use mdm_api::model::RebuildSpeed;
 use mdm_api::nvme::TargetChange;
+use mdm_api::zone::ZoneCommand;
 
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
+use crate::faults::rooms::Split;
 use crate::faults::{flapping, hardware};
 use crate::host::Host;
 use crate::net::NodeId;
 use crate::paths::Paths;
+use crate::rooms::room_name;
 use crate::run::Outcome;
 use crate::world::World;
 
@@ -121,7 +125,16 @@ impl World {
             return;
         }
         for mdm in Vec::from_iter(self.state().into_iter().flat_map(|state| state.mdms().keys().copied())) {
-            let name = format!("sds{}", self.core.rng.index(self.core.plan.sds));
+            let place = self.core.rng.index(self.core.plan.sds);
+            self.share_host(mdm, format!("sds{place}"));
+        }
+    }
+
+    /// Daemons of one name are on one host. A host is in one room.
+    fn share_host(&mut self, mdm: MdmId, name: String) {
+        let zones =
+            self.state().and_then(|state| Some((state.mdms().get(&mdm)?.zone?, state.sds_by_name(&name)?.zone?)));
+        if zones.is_none_or(|(own, other)| own == other) {
             self.attempt(AdminCommand::RenameMdm { mdm: ObjectRef(mdm.to_string()), name });
         }
     }
@@ -142,7 +155,21 @@ impl World {
         let (server, manager, client) =
             (directory.sds_nodes[place], *rng.pick(&directory.mdm_nodes), *rng.pick(&directory.sdc_nodes));
         let name = format!("sds{place}");
+        let plan = self.core.plan.clone();
+        let room = plan.room_of(server).filter(|_| rng.one_in(2));
         match kind {
+            Lasting::StopServer if let Some(room) = room => {
+                plan.nodes_in(room).into_iter().for_each(|node| self.crash(node, is_hard));
+            }
+            Lasting::CutServers if let Some(room) = room => {
+                plan.links_of(room, Split::Data).into_iter().for_each(|(from, to)| self.cut_both_ways(from, &[to]));
+            }
+            Lasting::Maintenance if let Some(room) = room => {
+                self.attempt(AdminCommand::Zone(ZoneCommand::Maintain {
+                    zone: ObjectRef(room_name(room)),
+                    for_s: DAY_S,
+                }));
+            }
             Lasting::StopServer if self.core.plan.has_fault_sets && rng.one_in(2) => {
                 directory.sds_nodes.iter().skip(place / 2 * 2).take(2).for_each(|node| self.crash(*node, is_hard));
             }
@@ -215,10 +242,9 @@ impl World {
             }
             Lasting::PauseRebuild => drop(self.attempt(set_pool(0, Some(RebuildSpeed::Paused)))),
             Lasting::DemandAllCopies => drop(self.attempt(set_pool(self.core.plan.copies, None))),
-            // Daemons of one name are on one host.
             Lasting::ShareHost => {
                 let Host::Mdm(host) = &self.hosts[manager] else { return };
-                self.attempt(AdminCommand::RenameMdm { mdm: ObjectRef(host.id.unwrap_or_default().to_string()), name });
+                self.share_host(host.id.unwrap_or_default(), name);
             }
         }
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use mdm_api::assessment::{Impact, Safety};
 use mdm_api::command::{Severity, SystemView};
 use mdm_api::control::PeerRole;
-use mdm_api::ids::VolumeId;
+use mdm_api::ids::{VolumeId, ZoneId};
 use mdm_api::latency::Explanation;
 use mdm_api::remedy::Remedy;
 use mdm_node::Node;
@@ -33,13 +33,15 @@ const LAG: Time = 30 * SECOND;
 /// S5: "being copied" means that bytes were copied within this time.
 const COPIED_WITHIN: Time = 10 * SECOND;
 /// Alerts about how a seed's system is set up. They last.
-pub(crate) const SET_UP: [&str; 6] = [
+pub(crate) const SET_UP: [&str; 8] = [
     "mdm_too_few",
     "clocks_apart",
     "pool_too_few_groups",
     "copies_on_one_host",
     "managers_on_one_host",
     "managers_in_one_fault_set",
+    "managers_in_one_zone",
+    "zone_critical",
 ];
 // The remedies of these alerts are only texts.
 const POOL_SLOW: &str = "pool_slow";
@@ -109,6 +111,13 @@ impl World {
             PeerRole::Sdt(id) => directory.sdt_ids.get(&id).copied(),
             PeerRole::Tool | PeerRole::Joiner => None,
         }
+    }
+
+    /// Its data servers and managers.
+    fn nodes_of_zone(&self, view: &SystemView, zone: ZoneId) -> Vec<NodeId> {
+        let servers = view.sds.iter().filter(|sds| sds.zone == Some(zone)).map(|sds| PeerRole::Sds(sds.id));
+        let managers = view.assessment.zones.iter().filter(|own| own.zone == zone).flat_map(|own| &own.managers);
+        servers.chain(managers.copied().map(PeerRole::Mdm)).filter_map(|daemon| self.node_of(daemon)).collect()
     }
 
     fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
@@ -275,6 +284,14 @@ impl World {
             Remedy::Start { daemon } | Remedy::Rejoin { daemon } => {
                 let node = self.node_of(daemon)?;
                 !runs(node) || self.is_cut(node, self.leader()?.0)
+            }
+            Remedy::StartZone { zone } => {
+                let leader = self.leader()?.0;
+                self.nodes_of_zone(view, zone).into_iter().any(|node| !runs(node) || self.is_cut(node, leader))
+            }
+            Remedy::FixZoneLink { from, to } => {
+                let (from, to) = (self.nodes_of_zone(view, from), self.nodes_of_zone(view, to));
+                from.iter().any(|one| to.iter().any(|other| self.is_cut(*one, *other)))
             }
             // The system cannot tell an NVMe host that is switched off from one that is cut off, and the text says both.
             Remedy::FixLink { from: from @ PeerRole::Sdc(_), to: to @ PeerRole::Sdt(_) } => {

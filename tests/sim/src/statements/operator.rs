@@ -148,6 +148,15 @@ impl World {
                 self.heal_links(|from, to| (from, to) == ends);
                 self.power_on(ends.0);
             }
+            Remedy::StartZone { zone } => {
+                let nodes = self.nodes_of_zone(view, zone);
+                self.heal_links(|from, to| nodes.contains(&from) && !nodes.contains(&to));
+                nodes.into_iter().for_each(|node| self.power_on(node));
+            }
+            Remedy::FixZoneLink { from, to } => {
+                let ends = [from, to].map(|zone| self.nodes_of_zone(view, zone));
+                self.heal_links(|from, to| ends[0].contains(&from) && ends[1].contains(&to));
+            }
             Remedy::FixFlapping { sds } => {
                 let node = node_of(PeerRole::Sds(sds))?;
                 self.end_flapping(node);

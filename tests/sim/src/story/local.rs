@@ -39,7 +39,7 @@ impl Story {
                 Ok(vec![found.ok_or("the leader knows no such local volume")?.1.in_words(name_of)])
             }
             ["use", name] => self.use_volume(name),
-            _ => Err("no such command".to_owned()),
+            _ => self.room_command(words),
         }
     }
 

@@ -7,7 +7,7 @@
 //! can stop sds0 mdm0         also: can lose, can remove
 //! lose sds0                  after a yes from `can lose`, the server is lost; all copies must return, and the figures stay right
 //! lose fault-set of sds0     the same for all servers of that fault set
-//! stop host of sds0          if `status` or `can stop` allow it, all its daemons stop for a while; also `stop fault-set of sds0`
+//! stop host of sds0          if `status` or `can stop` allow it, all its daemons stop for a while; also of its `fault-set` or `zone`
 //! safety                     the first word of `scli status`, at once
 //! stays-safe 10 s            whenever a manager leads in that time, it says SAFE
 //! why-slow                   the slowest part of the first volume's latency, and the disk that is named
@@ -60,8 +60,12 @@ impl Story {
             ["lose", "fault-set", "of", sds] => {
                 self.world.try_loss(self.place(self.node(sds)?)?, Extent::FaultSet).map(|()| Vec::new())
             }
-            ["stop", extent @ ("host" | "fault-set"), "of", sds] => {
-                let extent = if extent == "host" { Extent::Host } else { Extent::FaultSet };
+            ["stop", extent @ ("host" | "fault-set" | "zone"), "of", sds] => {
+                let extent = match extent {
+                    "host" => Extent::Host,
+                    "zone" => Extent::Zone,
+                    _ => Extent::FaultSet,
+                };
                 let before = self.world.core.marks.count("S3");
                 self.world.try_stop(self.place(self.node(sds)?)?, extent)?;
                 let was_stopped = self.world.core.marks.count("S3") > before;

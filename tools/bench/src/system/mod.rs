@@ -110,7 +110,7 @@ pub struct Arguments {
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["scene", "tcp", "data_threads", "without"], value_parser = clap::value_parser!(u8).range(2..=16))]
     hosts: Option<u8>,
     /// The copies on those hosts.
-    #[arg(long, default_value_t = 3, requires = "hosts", value_parser = clap::value_parser!(u8).range(2..=3))]
+    #[arg(long, default_value_t = 3, requires = "hosts", value_parser = clap::value_parser!(u8).range(2..=4))]
     copies: u8,
     /// The delay of their network, one way. The results name the round trip, which also includes waking threads
     #[arg(long, default_value_t = 50, requires = "hosts")]

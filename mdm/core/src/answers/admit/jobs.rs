@@ -1,6 +1,6 @@
 //! The leader's checks of new jobs, and of commands that meet a policy's snapshot.
 
-use mdm_api::command::{AdminCommand as Admin, ObjectRef, VolumeUse};
+use mdm_api::command::{AdminCommand as Admin, ObjectRef};
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
@@ -27,7 +27,6 @@ pub(super) fn check_move(
 ) -> Result<(), CommandError> {
     let moved = footprint.volumes.iter().find(|subject| matches!(subject.usage, Use::Move | Use::Flatten));
     let moved = moved.and_then(|subject| state.find_subject(subject));
-    let is_flatten = matches!(command, Admin::StartJob { order: JobOrder::Flatten { .. }, .. });
     let Some(volume) = moved.filter(|own| state.move_of(own.id).is_none()) else { return Ok(()) };
     let mut is_conversion = false;
     if let Admin::StartJob { order: JobOrder::Convert { layout, .. }, sdc } = command {
@@ -36,27 +35,33 @@ pub(super) fn check_move(
             check_clients_know_local(state, observed, volume, sdc.as_ref())?;
         }
     }
-    let pool = footprint.new_volume.flatten().map_or(state.pools.get(&volume.pool), |pool| state.find_pool(pool).ok());
-    let Some(pool) = pool.filter(|pool| pool.id != volume.pool || is_conversion || is_flatten) else { return Ok(()) };
+    let pool = state.target_pool(&ObjectRef(volume.id.to_string()), footprint.new_volume.flatten());
+    let Some(pool) = pool.ok().and_then(|pool| state.pools.get(&pool)) else { return Ok(()) };
+    let used = volume_use(state, observed).into_iter().find(|own| own.volume == volume.id);
+    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree);
+    let (job, copied, reserved): (_, _, u64) = match command {
+        Admin::StartJob { order: JobOrder::Flatten { .. }, .. } => {
+            let reserved = if volume.is_thick { volume.size_bytes } else { 0 };
+            ("flatten", used.map_or(0, |own| own.own_bytes + own.shared_bytes), reserved)
+        }
+        _ if pool.id == volume.pool && !is_conversion => return Ok(()),
+        _ => ("move", used.map_or(0, |own| own.tree_bytes), thick.map(|own| own.size_bytes).sum()),
+    };
     let survey = Survey::of(state, observed);
     let mut room = room(&survey, pool);
     room.free_bytes += trash_bytes(state, observed, &survey, pool);
-    let copied = |own: VolumeUse| if is_flatten { own.own_bytes + own.shared_bytes } else { own.tree_bytes };
-    let needed = volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, copied);
-    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree && (!is_flatten || own.id == volume.id));
-    let reserved: u64 = thick.map(|own| own.size_bytes).sum();
-    let needed = needed + reserved;
     // The log refuses a pool without devices, in better words.
-    if room.capacity_bytes > 0 && needed > room.free_bytes {
-        let (name, free) = (&pool.name, size(room.free_bytes));
-        let job = if is_flatten { "flatten" } else { "move" };
-        let message = format!("The {job} needs {}, but storage pool '{name}' has {free} free", size(needed));
+    if room.capacity_bytes > 0 && copied + reserved > room.free_bytes {
+        let (name, needed, free) = (&pool.name, size(copied + reserved), size(room.free_bytes));
+        let message = format!("The {job} needs {needed}, but storage pool '{name}' has {free} free");
         let remedy = if reserved > 0 {
-            "a thick volume needs space for its data and for its size: make it thin for the move, or add devices to that pool"
+            format!(
+                "a thick volume needs space for its data and for its size: make it thin for the {job}, or add devices to that pool"
+            )
         } else {
-            "add devices to that pool, or remove volumes or snapshots"
+            "add devices to that pool, or remove volumes or snapshots".to_owned()
         };
-        return refuse(ErrorCode::VolumeTooLarge, message, remedy);
+        return Err(CommandError::new(ErrorCode::VolumeTooLarge, message, remedy));
     }
     Ok(())
 }

@@ -140,9 +140,9 @@ pub fn check_new_device(state: &State, observed: &Observed, command: &Daemon) ->
     let Daemon::DeviceReady { device: new, .. } = command else { return Ok(()) };
     let record = state.devices().get(&new.device).filter(|record| record.state == DeviceState::Adding);
     let pool = record.and_then(|record| state.storage_pools().get(&record.pool));
-    let Some((pool, unit)) = pool.zip(state.fault_unit(new.device)) else { return Ok(()) };
+    let Some((pool, slot)) = pool.zip(state.slot_of(new.device)) else { return Ok(()) };
     Pool { state, observed, pool }.check_change(pool.copies, "use a larger disk", |slots| {
         slots.retain(|id, _| state.replaced.get(&new.device) != Some(id));
-        slots.insert(new.device, Slot { unit, weight: new.size_bytes.max(1) });
+        slots.insert(new.device, Slot { weight: new.size_bytes.max(1), ..slot });
     })
 }

@@ -33,6 +33,7 @@ mod removal;
 pub(crate) mod restores;
 mod texts;
 mod volume_coding;
+mod zones;
 
 pub use jobs::meets_policy;
 pub use journals::check_new_device;
@@ -48,6 +49,8 @@ pub trait Leader {
     fn connected(&self, now: Nanos) -> BTreeSet<MdmId>;
     /// Refuses to take a server out of service that the others cannot do without.
     fn check_stop(&self, now: Nanos, sds: &ObjectRef) -> Result<(), CommandError>;
+    /// The same for a zone.
+    fn check_zone_stop(&self, now: Nanos, zone: &ObjectRef) -> Result<(), CommandError>;
 }
 
 /// The circumstances of a request.
@@ -91,6 +94,7 @@ pub fn admit(
     let command = person(state, &leader.connected(now), now_s, command)?;
     let command = growth(state, saved_bytes, command)?;
     command.footprint().stopped_server.map_or(Ok(()), |sds| leader.check_stop(now, sds))?;
+    let command = if state.remembers(request_id) { command } else { zones::admit(state, leader, now, command)? };
     let command = crate::observed::nvme::admit(state, observed, now, command)?;
     let command =
         if state.remembers(request_id) { command } else { super::shares::admit(state, observed, command, now)? };

@@ -178,23 +178,28 @@ pub(super) fn keep_spare(state: &State, mut command: Admin) -> Result<Admin, Com
 pub(super) fn check_fault_set(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let Admin::SetFaultSet { sds, fault_set: Some(set) } = command else { return Ok(()) };
     let (Ok(sds), Ok(set)) = (state.find_sds(sds), state.find_fault_set(set)) else { return Ok(()) };
-    let (changed, survey) = (state.with_fault_set(sds.id, Some(set.id)), Survey::of(state, observed));
-    for pool in state.pools_on(sds.id) {
+    let remedy = "add devices outside this fault set first, or remove volumes";
+    check_fit_after(state, &state.with_fault_set(sds.id, Some(set.id)), observed, "in different fault sets", remedy)
+}
+
+/// Refuses a change of fault sets or zones after which the data of a pool would not fit. `how` says where the copies must then be.
+pub(super) fn check_fit_after(
+    state: &State,
+    changed: &State,
+    observed: &Observed,
+    how: &str,
+    remedy: &str,
+) -> Result<(), CommandError> {
+    let survey = Survey::of(state, observed);
+    for pool in state.storage_pools().values().filter(|pool| state.pgs.count_in(pool.id) > 0) {
         let (data, fits) =
-            (lasting_bytes(state, observed, &survey, pool), room::fits_mix(&changed, &survey, pool, |_| true));
+            (lasting_bytes(state, observed, &survey, pool), room::fits_mix(changed, &survey, pool, |_| true));
         // With too few servers the command itself is refused.
         if fits > 0 && data > fits && fits < room::fits_mix(state, &survey, pool, |_| true) {
-            let message = format!(
-                "Storage pool '{}' has {} of data, but only {} would fit with its copies in different fault sets",
-                pool.name,
-                size(data),
-                size(fits)
-            );
-            return refuse(
-                ErrorCode::WrongState,
-                message,
-                "add devices outside this fault set first, or remove volumes",
-            );
+            let (name, data, fits) = (&pool.name, size(data), size(fits));
+            let message =
+                format!("Storage pool '{name}' has {data} of data, but only {fits} would fit with its copies {how}");
+            return refuse(ErrorCode::WrongState, message, remedy);
         }
     }
     Ok(())
@@ -230,6 +235,9 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         let lacks_units_for_rows = room == 0 && room::fits(state, pool, stays) > 0;
         if data > room && !(is_maintenance && room == 0) && !lacks_units_for_rows {
             let remedy = match room {
+                0 if pool.extra.zone_copies_max.is_some() => {
+                    "add a device on another server of that zone first. To give the zone up, run `scli zone leave` for its hosts"
+                }
                 0 => "add a device on another server first: too few servers would be left for all copies",
                 _ => "add devices first, or remove volumes",
             };

@@ -25,6 +25,7 @@ use crate::answers::alerts::{LeaderView, remedies};
 use crate::answers::assessment::{Facts, PoolFacts};
 use crate::observed::room::{fits_mix, table_bytes};
 use crate::observed::survey::Survey;
+use crate::observed::topology::Hosts;
 use crate::replicated::affected::volumes_in;
 use crate::replicated::apply::apply;
 use crate::replicated::command::{Command, LogEntry};
@@ -73,6 +74,37 @@ pub fn check_stop(state: &State, view: &LeaderView<'_>, sds: &ObjectRef) -> Resu
     let parts = Parts { servers: BTreeSet::from([sds.id]), ..Parts::default() };
     let asked = Asked::new(&facts, parts, format!("SDS '{}'", sds.name));
     asked.check_copies(&asked.stopped_groups())
+}
+
+/// The same for the maintenance of a zone, which stops its managers and NVMe targets too.
+pub fn check_zone_stop(state: &State, view: &LeaderView<'_>, zone: &ObjectRef) -> Result<(), CommandError> {
+    let zone = state.find_zone(zone)?;
+    if state.servers_in(zone).all(|sds| sds.maintenance.is_some()) {
+        return Ok(());
+    }
+    let survey = Survey::of(state, view.observed);
+    let facts = Facts::of(state, view, &survey);
+    let parts = Parts { is_zone: true, ..Parts::in_zone(state, zone).with_hosts(state, &facts.hosts) };
+    let advice = Asked::new(&facts, parts, format!("zone {}", state.zones().name(zone))).stop();
+    if advice.may {
+        return Ok(());
+    }
+    let findings = Vec::from_iter(advice.findings.iter().map(|finding| finding.text.trim_end_matches('.')));
+    Err(CommandError::new(ErrorCode::WrongState, advice.message.trim_end_matches('.'), findings.join(". ")))
+}
+
+/// The ids of the data servers, managers and data clients on the hosts that a text means.
+pub(crate) fn daemons_on(state: &State, hosts: &Hosts<'_>, text: &str) -> Result<Vec<u64>, CommandError> {
+    let parts = Parts::meant(state, hosts, Plan::Stop, text)?.with_hosts(state, hosts);
+    let clients = parts.clients.iter().filter(|sdc| !state.is_nvme_host(**sdc)).map(|sdc| sdc.0);
+    let all = Vec::from_iter(
+        parts.servers.iter().map(|sds| sds.0).chain(parts.managers.iter().map(|mdm| mdm.0)).chain(clients),
+    );
+    if all.is_empty() {
+        let message = format!("'{text}' runs no data server, metadata manager or data client");
+        return Err(CommandError::new(ErrorCode::NotFound, message, "only such hosts have a zone"));
+    }
+    Ok(all)
 }
 
 /// Data that loses copies: bytes, each counted once, however many copies there are.
@@ -137,10 +169,11 @@ impl<'a> Asked<'a> {
         if found != BTreeSet::from([Remedy::Wait { until: Condition::Reported }]) {
             found.insert(Remedy::Wait { until: Condition::Copied });
         }
-        format!(
-            "{}. Then try again",
-            remedies::text(self.facts.state, self.facts.view.observed, &remedies::best(&found))
-        )
+        format!("{}. Then try again", self.in_words(remedies::best(&found)))
+    }
+
+    fn in_words(&self, remedies: Vec<Remedy>) -> String {
+        remedies::text(self.facts.state, self.facts.view.observed, &self.facts.for_zones(remedies))
     }
 
     fn lose(&self) -> Advice {
@@ -296,16 +329,19 @@ impl<'a> Asked<'a> {
         let stays = |device: &DeviceId| !self.devices.contains(device) && !causes.devices.contains_key(device);
         let units_of = |own: &PoolFacts<'_>| {
             let devices = self.facts.survey.in_pool(own.pool.id).map(|row| row.id).filter(stays);
-            (own.pool.id, devices.filter_map(|device| state.fault_unit(device)).collect())
+            (
+                own.pool.id,
+                devices.filter_map(|device| state.slot_of(device)).map(|slot| (slot.unit, slot.zone)).collect(),
+            )
         };
-        let units: BTreeMap<StoragePoolId, BTreeSet<FaultUnit>> = self.facts.pools.iter().map(units_of).collect();
+        let units: BTreeMap<StoragePoolId, BTreeMap<FaultUnit, _>> = self.facts.pools.iter().map(units_of).collect();
         self.groups().find_map(|record| {
             let kept: Vec<DeviceId> = record.config.isr.iter().copied().filter(stays).collect();
-            let is_free = |unit: &&FaultUnit| kept.iter().all(|device| state.fault_unit(*device) != Some(**unit));
-            let units = units.get(&record.config.pg.pool)?;
+            let (taken, units) = (state.taken_by(kept.iter().copied()), units.get(&record.config.pg.pool)?);
+            let free = units.iter().filter(|(unit, zone)| taken.is_free(**unit, **zone)).map(|(unit, _)| *unit);
             let has_copy = record.members().any(|member| self.devices.contains(&member));
-            let of_copy = || causes.link_to_all(state, &kept, units.iter().filter(is_free).copied());
-            has_copy.then(of_copy).flatten().or_else(|| self.link_for_shards(record, units))
+            let of_copy = || causes.link_to_all(state, &kept, free);
+            has_copy.then(of_copy).flatten().or_else(|| self.link_for_shards(record, &units.keys().copied().collect()))
         })
     }
 
@@ -322,11 +358,7 @@ impl<'a> Asked<'a> {
         }
         if let Some(link) = self.blocking_link() {
             let message = "The data servers that would keep its copies cannot reach each other";
-            return Err(CommandError::new(
-                ErrorCode::WrongState,
-                message,
-                remedies::text(self.facts.state, self.facts.view.observed, &[link]),
-            ));
+            return Err(CommandError::new(ErrorCode::WrongState, message, self.in_words(vec![link])));
         }
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
@@ -334,11 +366,7 @@ impl<'a> Asked<'a> {
         let shards = if self.facts.survey.widest_row(own.pool.id) > 0 { " and shards" } else { "" };
         let message =
             format!("The other working devices of storage pool '{}' cannot hold all copies{shards}", own.pool.name);
-        Err(CommandError::new(
-            ErrorCode::WrongState,
-            message,
-            remedies::text(self.facts.state, self.facts.view.observed, &remedies::best(&found)),
-        ))
+        Err(CommandError::new(ErrorCode::WrongState, message, self.in_words(remedies::best(&found))))
     }
 
     fn rebuild(&self, plan: Plan, bytes: u64) -> Option<Finding> {
@@ -356,6 +384,14 @@ impl<'a> Asked<'a> {
                 format!("{first}Not all copies can be rebuilt while the other data servers cannot reach each other.")
             }
             None => format!("{first}{then} {} are copied to other devices.", size(bytes)),
+            Some((own, 0)) if own.pool.extra.zone_copies_max.is_some() => {
+                let lack = if self.parts.is_zone {
+                    "The other zones do not take over all copies"
+                } else {
+                    "Its zone has too few other servers to rebuild the copies"
+                };
+                format!("{lack}. Data with only one copy gets a second one within 30 minutes, where there is space.")
+            }
             Some((own, 0)) => {
                 let mut devices = self.facts.survey.in_pool(own.pool.id);
                 let has_sets = devices.any(|row| self.facts.fault_sets.of_server(row.device.sds).is_some());

@@ -6,9 +6,9 @@ use mdm_api::advice::Plan;
 use mdm_api::command::ObjectRef;
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SdtId};
+use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SdtId, ZoneId};
 
-use crate::answers::assessment::hosts::Hosts;
+use crate::observed::topology::Hosts;
 use crate::replicated::state::State;
 use crate::replicated::state::resolve::is_at;
 
@@ -20,6 +20,8 @@ pub(super) struct Parts {
     pub(super) managers: BTreeSet<MdmId>,
     pub(super) clients: BTreeSet<SdcId>,
     pub(super) targets: BTreeSet<SdtId>,
+    /// A whole zone is among them.
+    pub(super) is_zone: bool,
 }
 
 /// By what a server, manager or client may be called.
@@ -30,7 +32,7 @@ struct Part<'a> {
 }
 
 impl Parts {
-    /// All that a text means. An address, a name that several daemons have, and a fault set mean whole hosts.
+    /// All that a text means. An address, a name that several daemons have, a zone and a fault set mean whole hosts.
     pub(super) fn meant(state: &State, hosts: &Hosts<'_>, plan: Plan, text: &str) -> Result<Self, CommandError> {
         let named = Self::with(state, |part| part.name == text || text.strip_prefix("0x").unwrap_or(text) == part.id);
         let with_port = Self::with(state, |part| text.contains(':') && part.addresses.contains(&text));
@@ -41,6 +43,11 @@ impl Parts {
             _ => named.clone(),
         };
         let device = (plan != Plan::Stop).then(|| state.find_device(&ObjectRef::from(text)));
+        if let Some(zone) = state.zones().find(text).filter(|_| found == Self::default()) {
+            let mut parts = Self::in_zone(state, zone).with_hosts(state, hosts);
+            parts.is_zone = true;
+            return Ok(parts);
+        }
         if found == Self::default() && !matches!(device, Some(Ok(_))) {
             let is_meant = |set| state.fault_sets().get(&set).is_some_and(|set| set.name == text);
             found.servers.extend(state.sds().values().filter(|sds| sds.fault_set.is_some_and(is_meant)).map(|s| s.id));
@@ -50,9 +57,18 @@ impl Parts {
             Some(device) => Ok(Self { devices: BTreeSet::from([device?.id]), ..found }),
             None => Err(CommandError::new(
                 ErrorCode::NotFound,
-                format!("There is no data server, manager, client, NVMe target, host or fault set '{text}'"),
+                format!("There is no data server, manager, client, NVMe target, host, fault set or zone '{text}'"),
                 "`scli sds list`, `scli mdm list` and `scli sdc list` show all",
             )),
+        }
+    }
+
+    pub(super) fn in_zone(state: &State, zone: ZoneId) -> Self {
+        Self {
+            servers: state.servers_in(zone).map(|sds| sds.id).collect(),
+            managers: state.mdms().values().filter(|mdm| mdm.zone == Some(zone)).map(|mdm| mdm.id).collect(),
+            clients: state.sdcs().values().filter(|sdc| sdc.zone == Some(zone)).map(|sdc| sdc.id).collect(),
+            ..Self::default()
         }
     }
 
@@ -112,7 +128,7 @@ impl Parts {
             })
         });
         let targets = targets.map(|sdt| sdt.id).collect();
-        Self { servers, managers, clients, targets, devices: BTreeSet::new() }
+        Self { servers, managers, clients, targets, ..Self::default() }
     }
 
     pub(super) fn extend(&mut self, other: Self) {
@@ -121,6 +137,7 @@ impl Parts {
         self.managers.extend(other.managers);
         self.clients.extend(other.clients);
         self.targets.extend(other.targets);
+        self.is_zone |= other.is_zone;
     }
 
     pub(super) fn all_devices(&self, state: &State) -> BTreeSet<DeviceId> {

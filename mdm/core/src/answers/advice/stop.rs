@@ -9,7 +9,6 @@ use mdm_api::remedy::Remedy;
 use mdm_api::text::size;
 
 use super::{Asked, refused};
-use crate::answers::alerts::remedies;
 use crate::answers::alerts::remedies::Daemon;
 use crate::replicated::names::named;
 use crate::replicated::state::PgRecord;
@@ -69,6 +68,9 @@ impl Asked<'_> {
         let pools: BTreeSet<_> = alone.map(|record| record.config.pg.pool).collect();
         let pools: Vec<_> = pools.iter().filter_map(|pool| state.storage_pools().get(pool)).collect();
         let remedy = match pools.first()? {
+            pool if self.parts.is_zone && pool.copies < 4 => {
+                format!("keep four copies: `scli storage-pool set {} --copies 4`", pool.name)
+            }
             pool if pool.copies > 2 => "wait until all copies are in sync".to_owned(),
             pool if state.fault_units_of(pool) > 2 => {
                 format!("keep three copies: `scli storage-pool set {} --copies 3`", pool.name)
@@ -100,6 +102,8 @@ impl Asked<'_> {
         let remedy = if pool.min_isr >= pool.copies {
             let (name, fewer) = (&pool.name, pool.copies - 1);
             format!("allow writes with one copy fewer: `scli storage-pool set {name} --min-in-sync {fewer}`")
+        } else if self.parts.is_zone && own.clone().any(has_no_margin) {
+            "a zone holds too many copies of the same data: `scli alert list` says how to spread them".to_owned()
         } else if own.clone().any(has_no_margin) {
             format!("these data servers hold copies{shards} of the same data: stop only one of them at a time")
         } else {
@@ -130,7 +134,7 @@ impl Asked<'_> {
         let starts: Vec<Remedy> = away.map(|member| self.facts.manager_comeback(member.mdm.id)).collect();
         let (running, all) = (left.running, left.all);
         let remedy = if 2 * (running + starts.len()) > all {
-            remedies::text(self.facts.state, self.facts.view.observed, &starts)
+            self.in_words(starts)
         } else if all < 3 {
             "add metadata managers with `mdm join`, until there are three".to_owned()
         } else {

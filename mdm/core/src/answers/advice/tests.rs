@@ -9,8 +9,8 @@ use mdm_api::timing::Timing;
 use proptest::prelude::*;
 
 use super::*;
-use crate::answers::assessment::hosts::Hosts;
 use crate::answers::view::{Clients, cluster_view};
+use crate::observed::topology::Hosts;
 use crate::testing::{GIB, Live, World, id};
 
 /// What a leader answers.

@@ -10,7 +10,7 @@ use super::remedies::Daemon;
 use super::{LeaderView, Problem, alert};
 use crate::replicated::names::named;
 
-use crate::answers::assessment::Facts;
+use crate::answers::assessment::{Facts, fix_link};
 use crate::replicated::state::State;
 
 /// Clocks that are further apart are not kept by anybody.
@@ -24,8 +24,11 @@ pub(super) fn outages(facts: &Facts<'_>) -> Vec<Problem> {
     let state = facts.state;
     // A server that was only added is not missed until it gets a device.
     let is_expected = |sds: &&Sds| sds.incarnation.is_some() || state.devices.of(sds.id).next().is_some();
-    let servers = state.sds().values().filter(is_expected).filter_map(|sds| server(facts, sds));
-    let links = facts.causes.broken_links.iter().map(|(from, to)| {
+    // The alert about a zone speaks for its servers and links.
+    let is_alone = |sds: &&Sds| sds.zone.is_none_or(|zone| !facts.zones.out_of_service.contains_key(&zone));
+    let servers = state.sds().values().filter(is_expected).filter(is_alone).filter_map(|sds| server(facts, sds));
+    let links = facts.causes.broken_links.iter().filter(|link| facts.for_zone(fix_link(**link)) == fix_link(**link));
+    let links = links.map(|(from, to)| {
         let (from, to) = (PeerRole::Sds(*from), PeerRole::Sds(*to));
         let object = format!("{} and {}", Daemon::of(state, from).title(), Daemon::of(state, to).title());
         let message = "Both are running but cannot reach each other: they cannot keep their copies in sync".to_owned();
@@ -73,7 +76,9 @@ fn authority(state: &State) -> Option<Alert> {
 
 fn managers(facts: &Facts<'_>) -> Option<Problem> {
     let away = facts.view.cluster.members.iter().filter(|member| member.mdm.voter && !member.connected);
-    let majority = Some(facts.majority_without(|_| false)).filter(|majority| majority.running < majority.all)?;
+    let is_with_zone = |mdm| matches!(facts.for_zone(facts.manager_comeback(mdm)), Remedy::StartZone { .. });
+    away.clone().find(|member| !is_with_zone(member.mdm.id))?;
+    let majority = facts.majority_without(|_| false);
     let (severity, then) = match majority.spare().unwrap_or(0) {
         0 => (Severity::Critical, "one more fails".to_owned()),
         spare => (Severity::Warning, format!("{} more fail", spare + 1)),

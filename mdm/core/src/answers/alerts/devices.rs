@@ -10,6 +10,7 @@ use mdm_api::text::size;
 
 use super::Problem;
 use super::remedies::{best, device_title, text};
+use super::shards::end_of_hold;
 use crate::answers::assessment::Facts;
 use crate::observed::kept::{groups_with_lost_blocks, is_needed};
 use crate::planning::reconcile::garbage::{missing_bytes, superseded};
@@ -76,22 +77,28 @@ fn troubled(facts: &Facts<'_>, id: DeviceId, remedy: Remedy) -> Option<Problem> 
         (DeviceState::Adding, _) => ("device_not_ready", "Added but not formatted yet; it holds no data".to_owned()),
         _ => ("device_not_opened", NOT_OPENED.to_owned()),
     };
-    let mut remedies = vec![remedy];
-    // A device that is being emptied waits for whatever its pool waits for.
-    let pool = facts.pools.iter().find(|own| own.pool.id == device.pool)?;
-    if remedy == (Remedy::Wait { until: Condition::Copied }) {
-        if !pool.lacking.remedies.is_empty() {
-            remedies = best(&pool.lacking.remedies);
-        } else if is_needed(state, facts.view.observed, id) {
-            // No copying ends this wait (I46).
-            remedies = vec![Remedy::DropKeptCopies { device: id }];
-        }
-    }
+    let remedies =
+        if remedy == (Remedy::Wait { until: Condition::Copied }) { of_emptied(facts, device) } else { vec![remedy] };
     let mut problem = Problem::new(facts, Severity::Warning, code, device_title(state, id), message, remedies);
     if facts.causes.without_memory.contains(&id) {
         problem.alert.remedy = "keep the disk. Give its SDS more memory, and restart the SDS".to_owned();
     }
     Some(problem)
+}
+
+/// A device that is being emptied waits for whatever its pool waits for.
+pub(super) fn of_emptied(facts: &Facts<'_>, device: &Device) -> Vec<Remedy> {
+    let wait = Remedy::Wait { until: Condition::Copied };
+    let Some(own) = facts.pools.iter().find(|own| own.pool.id == device.pool) else { return vec![wait] };
+    if let Some(lacking) = [&own.lacking, &own.rows.lacking].into_iter().find(|lacking| !lacking.remedies.is_empty()) {
+        return best(&lacking.remedies);
+    }
+    // No copying ends this wait (I46).
+    if is_needed(facts.state, facts.view.observed, device.id) {
+        return vec![Remedy::DropKeptCopies { device: device.id }];
+    }
+    let is_held = facts.state.pgs.with_shards_on(device.id).any(|record| record.config.extra.holds_shards);
+    vec![end_of_hold(facts, own).filter(|_| is_held).map_or(wait, |device| Remedy::DropKeptCopies { device })]
 }
 
 fn failure(facts: &Facts<'_>, device: &Device) -> String {
@@ -128,7 +135,8 @@ fn waiting_replacement(facts: &Facts<'_>, old: &Device) -> Option<Problem> {
     let space = Remedy::AddSpace { pool: pool.id, bytes: missing.saturating_mul(pool.copies.into()) };
     // Another failure may have taken the space away.
     let own = facts.pools.iter().find(|own| own.pool.id == pool.id)?;
-    let space = own.lacking.remedies.first().or(own.rows.lacking.remedies.first()).copied().unwrap_or(space);
+    let first = [&own.lacking, &own.rows.lacking, &own.unserved].into_iter().find_map(|groups| groups.remedies.first());
+    let space = first.copied().unwrap_or(space);
     let cancel = Remedy::CancelReplacement { device: old.id };
     let object = device_title(state, old.id);
     let mut problem = Problem::new(facts, Severity::Warning, "replacement_waits", object, message, vec![space]);

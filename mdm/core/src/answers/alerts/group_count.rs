@@ -14,7 +14,7 @@ use mdm_api::text::size;
 
 use super::alert;
 use crate::observed::survey::Survey;
-use crate::replicated::placement::{Slot, usable_bytes};
+use crate::replicated::placement::{Slot, ZoneLimit, usable_bytes};
 use crate::replicated::state::{FaultUnit, State};
 
 /// The fullest device may be this many percent above the mean.
@@ -31,7 +31,7 @@ pub(super) fn check(state: &State, survey: &Survey<'_>) -> Vec<Alert> {
     let of = |pool: &StoragePool| {
         let mut devices = Devices::default();
         for (row, slot) in survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))) {
-            devices.add(row.id, slot.unit, slot.weight, row.load);
+            devices.add(row.id, slot, row.load);
         }
         too_few(state, pool, devices)
     };
@@ -39,7 +39,7 @@ pub(super) fn check(state: &State, survey: &Survey<'_>) -> Vec<Alert> {
 }
 
 fn too_few(state: &State, pool: &StoragePool, mut devices: Devices) -> Option<Alert> {
-    devices.0.sort_by_key(|batch| batch.unit);
+    devices.0.sort_by_key(|batch| (batch.zone, batch.unit));
     let even = devices.even_bytes(pool.copies);
     if even < LOST_BYTES_MIN {
         return None;
@@ -90,6 +90,7 @@ fn tolerable_group_bytes(even_bytes: u64, groups: u32) -> u64 {
 struct Batch {
     first: DeviceId,
     unit: FaultUnit,
+    zone: Option<ZoneLimit>,
     device_bytes: u64,
     count: u64,
     /// The copies of groups that these devices hold together, and the fewest and the most on one of them.
@@ -103,13 +104,22 @@ struct Batch {
 struct Devices(Vec<Batch>);
 
 impl Devices {
-    fn add(&mut self, first: DeviceId, unit: FaultUnit, device_bytes: u64, load: u64) {
+    fn add(&mut self, first: DeviceId, Slot { unit, zone, weight: device_bytes }: Slot, load: u64) {
         match self.0.last_mut() {
             Some(last) if (last.unit, last.device_bytes) == (unit, device_bytes) => {
                 (last.count, last.load) = (last.count + 1, last.load + load);
                 (last.least_load, last.most_load) = (last.least_load.min(load), last.most_load.max(load));
             }
-            _ => self.0.push(Batch { first, unit, device_bytes, count: 1, load, least_load: load, most_load: load }),
+            _ => self.0.push(Batch {
+                first,
+                unit,
+                zone,
+                device_bytes,
+                count: 1,
+                load,
+                least_load: load,
+                most_load: load,
+            }),
         }
     }
 
@@ -131,16 +141,24 @@ impl Devices {
 
     /// The capacity if data could be spread in arbitrarily small pieces.
     fn even_bytes(&self, copies: u8) -> u64 {
-        let slot = |batch: &Batch| Slot { unit: batch.unit, weight: batch.device_bytes.saturating_mul(batch.count) };
+        let slot = |batch: &Batch| Slot {
+            unit: batch.unit,
+            zone: batch.zone,
+            weight: batch.device_bytes.saturating_mul(batch.count),
+        };
         usable_bytes(&self.0.iter().map(|batch| (batch.first, slot(batch))).collect(), copies)
     }
 
-    /// True if some placement has room for all copies of groups of this size. The batches must be sorted by fault unit.
+    /// True if some placement has room for all copies of groups of this size. The batches must be sorted by zone and fault unit.
     fn hold(&self, copies: u8, groups: u32, group_bytes: u64) -> bool {
         let room = |batch: &Batch| u128::from(batch.device_bytes / group_bytes) * u128::from(batch.count);
         // A fault unit holds at most one copy of each group.
         let of_unit = |unit: &[Batch]| unit.iter().map(room).sum::<u128>().min(u128::from(groups));
-        let places: u128 = self.0.chunk_by(|one, next| one.unit == next.unit).map(of_unit).sum();
+        let of_zone = |zone: &[Batch]| {
+            let most = zone[0].zone.map_or(u128::MAX, |zone| u128::from(zone.copies_max) * u128::from(groups));
+            zone.chunk_by(|one, next| one.unit == next.unit).map(of_unit).sum::<u128>().min(most)
+        };
+        let places: u128 = self.0.chunk_by(|one, next| one.zone == next.zone).map(of_zone).sum();
         places >= u128::from(copies) * u128::from(groups)
     }
 
@@ -197,7 +215,11 @@ mod tests {
         let mut devices = Devices::default();
         for (sds, sizes) in (0..).zip(servers) {
             for (number, bytes) in (0..).zip(sizes) {
-                devices.add(DeviceId(sds << 32 | number), FaultUnit::Sds(SdsId(sds)), *bytes, 0);
+                devices.add(
+                    DeviceId(sds << 32 | number),
+                    Slot { unit: FaultUnit::Sds(SdsId(sds)), zone: None, weight: *bytes },
+                    0,
+                );
             }
         }
         let pool = world.state.storage_pools().values().next().unwrap();
@@ -303,7 +325,7 @@ mod tests {
         ) {
             let world = pool(&[], copies, groups);
             let whole = |(sds, sizes): (u64, &Vec<u64>)| {
-                (DeviceId(sds), Slot { unit: FaultUnit::Sds(SdsId(sds)), weight: sizes.iter().sum() })
+                (DeviceId(sds), Slot { unit: FaultUnit::Sds(SdsId(sds)), zone: None, weight: sizes.iter().sum() })
             };
             let even = usable_bytes(&(0..).zip(&servers).map(whole).collect(), copies);
             let alert = alert_for(&world, groups, &servers);

@@ -1,4 +1,4 @@
-//! Alerts about systems that are set up so that the loss of one host or fault set stops them.
+//! Alerts about systems that are set up so that the loss of one host, fault set or zone stops them.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,15 @@ use mdm_api::mutants::{self, Mutant};
 
 use super::{LeaderView, alert};
 use crate::answers::assessment::Facts;
-use crate::answers::assessment::hosts::Host;
+use crate::observed::topology::Host;
 use crate::replicated::names::named;
 use crate::replicated::state::State;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Alert> {
     let hosts = facts.hosts.all.iter().flat_map(|host| [doubled_copies(facts, host), most_managers(facts, host)]);
     let sets = facts.fault_sets.all.iter().map(|set| most_managers_in_set(facts, set));
-    hosts.chain(sets).chain([too_few_managers(facts.state, facts.view)]).flatten().collect()
+    let zones = facts.zones.hosts.all.iter().map(|zone| most_managers_in_zone(facts, zone));
+    hosts.chain(sets).chain(zones).chain([too_few_managers(facts.state, facts.view)]).flatten().collect()
 }
 
 fn title(host: &Host<'_>) -> String {
@@ -58,6 +59,14 @@ fn most_managers_in_set(facts: &Facts<'_>, set: &Host<'_>) -> Option<Alert> {
     let remedy = "add a manager outside this fault set with `mdm join`, then remove one of these with `scli mdm remove`. \
                   With two fault sets, one manager must run in a third place; it can be a tie-breaker: `mdm join --tie-breaker`";
     Some(alert(Severity::Warning, "managers_in_one_fault_set", format!("fault set {}", set.name), message, remedy))
+}
+
+fn most_managers_in_zone(facts: &Facts<'_>, zone: &Host<'_>) -> Option<Alert> {
+    let message =
+        lost_majority(facts, zone)? + ": if it fails, there is no failover, and volumes hang in the other zones too";
+    let remedy = "add a manager outside this zone with `mdm join`, then remove one of these with `scli mdm remove`. \
+                  With two zones, one manager must run in a third place; it can be a tie-breaker: `mdm join --tie-breaker`";
+    Some(alert(Severity::Warning, "managers_in_one_zone", format!("zone {}", zone.name), message, remedy))
 }
 
 /// Fewer than three managers do not outlive the loss of a host. Where all data is on one host, nothing would.

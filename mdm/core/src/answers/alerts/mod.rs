@@ -35,6 +35,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,8 +102,9 @@ impl Problem {
         code: &str,
         object: String,
         message: String,
-        mut remedies: Vec<Remedy>,
+        remedies: Vec<Remedy>,
     ) -> Self {
+        let mut remedies = facts.for_zones(remedies);
         // Only the operator can tell a dead disk from a loose cable.
         if let [Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device }] = remedies[..]
             && facts.state.devices().get(&device).is_some_and(|device| device.state == DeviceState::Failed)
@@ -154,7 +156,12 @@ pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
 /// Within one severity, outages come before the alerts that may last for weeks.
 pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let (state, view) = (facts.state, facts.view);
-    let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
+    let of_groups = facts.pools.iter().flat_map(|pool| groups::check(facts, pool));
+    let (mut all, lasting): (Vec<_>, Vec<_>) =
+        of_groups.partition(|problem| problem.alert.severity == Severity::Critical);
+    // A zone explains the missing copies better than the pool does.
+    all.extend(zones::outages(facts));
+    all.extend(lasting);
     all.extend(facts.pools.iter().flat_map(|own| shards::check(facts, own)));
     all.extend(facts.pools.iter().filter_map(|own| journals::check(facts, own.pool)).map(Problem::from));
     all.extend(clients::hanging(facts));
@@ -173,6 +180,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(slow::check(facts));
     all.extend(health::check(facts));
     all.extend(later);
+    all.extend(facts.pools.iter().filter_map(|own| zones::crowded(facts, own)));
     all.extend(recovery::check(facts));
     all.extend(facts.pools.iter().filter_map(|own| shards::held(facts, own)));
     all.extend(facts.pools.iter().filter_map(|own| shards::behind(facts, own)));
@@ -193,6 +201,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(hosts::check(state, view));
     manual.extend(upgrade::check(state, view));
     manual.extend(layout::check(facts));
+    manual.extend(facts.pools.iter().filter_map(|own| zones::critical(facts, own)));
     manual.extend(facts.pools.iter().flat_map(|own| local::check(facts, own)));
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));

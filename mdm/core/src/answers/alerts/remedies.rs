@@ -67,7 +67,22 @@ pub(super) fn pool_argument(state: &State, pool: StoragePoolId) -> String {
 fn one(state: &State, remedy: Remedy) -> Option<String> {
     let pool_name = |pool| Some(state.storage_pools().get(&pool)?.name.as_str());
     let scli = |verb: &str, device| format!("scli device {verb} {}", argument(state, device));
+    let zones = state.zones();
     Some(match remedy {
+        Remedy::StartZone { zone } => {
+            format!("check the power and the network of zone {}, and start its hosts", zones.name(zone))
+        }
+        Remedy::FixZoneLink { from, to } => {
+            format!(
+                "check the data network and the firewalls between the zones {} and {}",
+                zones.name(from),
+                zones.name(to)
+            )
+        }
+        Remedy::EndZoneMaintenance { zone } => {
+            let name = zones.name(zone);
+            format!("when the work in zone {name} is done, end its maintenance: `scli zone maintenance {name} --end`")
+        }
         Remedy::Rejoin { daemon } => {
             let daemon = Daemon::of(state, daemon);
             let (title, Daemon { program, name, .. }) = (daemon.title(), daemon);
@@ -168,10 +183,11 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             )
         }
         Remedy::AddSpace { pool, bytes } => format!(
-            "add devices with a total size of {} to storage pool {}, spread over its servers (`scli device add`). \
+            "add devices with a total size of {} to storage pool {}, spread over its servers{} (`scli device add`). \
              {FREE_SPACE}",
             size(bytes),
-            pool_name(pool)?
+            pool_name(pool)?,
+            if state.zone_copies_max(pool).is_some() { ", in the smaller zones first" } else { "" }
         ),
         Remedy::AddServer { pool } => {
             let mut devices = state.devices().values().filter(|device| device.pool == pool);

@@ -8,8 +8,8 @@ use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::slow::SlowStage;
 use mdm_api::text::{milliseconds, span};
 
-use super::remedies::{best, device_title};
-use super::shards::end_of_hold;
+use super::devices::of_emptied;
+use super::remedies::device_title;
 use super::{Problem, alert};
 use crate::answers::assessment::Facts;
 use crate::observed::slowness::{Evidence, Track, WINDOW_S};
@@ -96,20 +96,12 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
     Some(Problem::new(facts, Severity::Warning, code, object, message, remedies))
 }
 
-/// A device that is already being emptied waits for whatever its pool waits for.
+/// The next step to replace the disk of a device.
 pub(super) fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
-    let remedy = facts.causes.replacement(facts.state, facts.view.observed, row.device);
-    let own = facts.pools.iter().find(|own| own.pool.id == row.device.pool);
-    let Some(own) = own.filter(|_| matches!(remedy, Remedy::Wait { .. })) else { return vec![remedy] };
-    if let Some(lacking) = [&own.lacking, &own.rows.lacking].into_iter().find(|lacking| !lacking.remedies.is_empty()) {
-        return best(&lacking.remedies);
+    match facts.causes.replacement(facts.state, facts.view.observed, row.device) {
+        Remedy::Wait { .. } => of_emptied(facts, row.device),
+        remedy => vec![remedy],
     }
-    // No copying ends this wait (I46).
-    if crate::observed::kept::is_needed(facts.state, facts.view.observed, row.id) {
-        return vec![Remedy::DropKeptCopies { device: row.id }];
-    }
-    let is_held = facts.state.pgs.with_shards_on(row.id).any(|record| record.config.extra.holds_shards);
-    vec![end_of_hold(facts, own).filter(|_| is_held).map_or(remedy, |device| Remedy::DropKeptCopies { device })]
 }
 
 fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {

@@ -7,6 +7,7 @@ mod journals;
 mod local;
 mod reports;
 mod size;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 

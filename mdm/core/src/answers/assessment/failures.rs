@@ -9,7 +9,7 @@ use mdm_api::mutants::{self, Mutant};
 use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
-use super::hosts::{Host, Hosts};
+use crate::observed::topology::{Host, Hosts};
 use crate::replicated::state::PgRecord;
 
 /// The metadata managers that vote, and those of them that run.
@@ -111,6 +111,8 @@ impl<'a> Facts<'a> {
         for device in host.servers.iter().filter(|_| host.servers.len() > 1).flat_map(|sds| state.devices.of(*sds)) {
             pools.entry(device.pool).or_default().push(device.id);
         }
+        // In these pools, a group without any trouble has no more copies in one zone than it can lose.
+        pools.retain(|pool, _| host.zone.is_none() || !state.storage_pools()[pool].outlives_a_zone());
         let devices = pools.into_values().filter(|devices| state.spread(devices.iter().copied()) > 1).flatten();
         devices.flat_map(|device| state.pgs.naming(device)).filter(move |record| {
             state.spread(record.config.isr.iter().copied().filter(|device| self.is_on(host, *device))) > 1
@@ -137,17 +139,18 @@ impl<'a> Facts<'a> {
         if self.fault_sets.all.is_empty() || mutants::is_on(Mutant::NoCriticalFaultSets) {
             return Vec::new();
         }
-        self.critical(&self.fault_sets).filter_map(|set| Some(set.fault_set.as_ref()?.0)).collect()
+        self.critical(&self.fault_sets).filter_map(|set| set.fault_set).collect()
     }
 
     /// Only data servers have a fault set. Nobody knows with which one the managers on other hosts would fail.
     pub(super) fn unplaced_managers(&self) -> Vec<MdmId> {
         let hosts = self.hosts.all.iter().filter(|host| host.servers.is_empty() && !self.fault_sets.all.is_empty());
-        hosts.flat_map(|host| &host.managers).copied().filter(|mdm| self.state.mdms()[mdm].voter).collect()
+        let is_unplaced = |mdm: &MdmId| self.state.mdms().get(mdm).is_some_and(|mdm| mdm.voter && mdm.zone.is_none());
+        hosts.flat_map(|host| &host.managers).copied().filter(is_unplaced).collect()
     }
 
     /// Groups without any trouble are visited only where the pool's settings or the hosts leave them no margin.
-    fn critical<'h>(&self, hosts: &'h Hosts<'a>) -> impl Iterator<Item = &'h Host<'a>> {
+    pub(super) fn critical<'h>(&self, hosts: &'h Hosts<'a>) -> impl Iterator<Item = &'h Host<'a>> {
         let state = self.state;
         let stops = |host: &Host<'_>, record: &PgRecord| !self.survives(record, &|device| self.is_on(host, device));
         // Without a majority, no group can go on without a member.
@@ -169,7 +172,8 @@ impl<'a> Facts<'a> {
                 || has_last_path(host)
                 || self.doubled_on(host).chain(self.rows_across(host)).any(|record| stops(host, record))
         });
-        let mut found: BTreeSet<usize> = by_layout.map(|(at, _)| at).take(CRITICAL_HOSTS_MAX).collect();
+        let most = if hosts.all.iter().any(|host| host.zone.is_some()) { hosts.all.len() } else { CRITICAL_HOSTS_MAX };
+        let mut found: BTreeSet<usize> = by_layout.map(|(at, _)| at).take(most).collect();
         let strict = state.storage_pools().values().filter(|pool| pool.min_isr >= pool.copies);
         let groups = self.troubled.iter().copied().chain(strict.flat_map(|pool| state.pgs_of(pool.id)));
         let members = groups.flat_map(|record| record.config.isr.iter().map(move |id| (record, *id)));
@@ -184,7 +188,7 @@ impl<'a> Facts<'a> {
             holders.chain(record.config.primary).map(move |id| (record, id))
         });
         for (record, device) in members.chain(holders) {
-            if found.len() == CRITICAL_HOSTS_MAX {
+            if found.len() == most {
                 break;
             }
             let running = state.sds_of(device).filter(|sds| sds.connected || self.causes.is_unmanaged(device));

@@ -7,11 +7,11 @@ mod causes;
 mod coding;
 mod damage;
 mod failures;
-pub(crate) mod hosts;
 mod nvme;
 mod pools;
 mod reports;
 mod rows;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,15 +26,16 @@ use crate::answers::alerts::LeaderView;
 use crate::observed::nvme::Paths;
 use crate::observed::shares::ShareFacts;
 use crate::observed::survey::Survey;
+use crate::observed::topology::Hosts;
 use crate::observed::waits::Hang;
 use crate::replicated::affected::volumes_in;
 use crate::replicated::state::{PgRecord, State, of_pool};
 
 pub(crate) use causes::{Causes, fix_link};
 pub(crate) use coding::space_percent;
-use hosts::Hosts;
 pub(crate) use pools::{ADVISED_BYTES_MIN, PoolFacts};
 use reports::Unreported;
+use zones::ZoneFacts;
 
 /// The result of one assessment.
 pub struct Report {
@@ -64,6 +65,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) hosts: Hosts<'a>,
     /// The fault sets of several hosts, each as if it were one host.
     pub(crate) fault_sets: Hosts<'a>,
+    pub(crate) zones: ZoneFacts<'a>,
     pub(crate) causes: Causes,
     pub(crate) unreported: Unreported,
     pub(crate) pools: Vec<PoolFacts<'a>>,
@@ -84,7 +86,7 @@ pub(crate) struct Facts<'a> {
     /// All other devices are fit and counted.
     unsound: BTreeSet<DeviceId>,
     /// All other groups have their copies in sync, on devices without any trouble.
-    troubled: Vec<&'a PgRecord>,
+    pub(crate) troubled: Vec<&'a PgRecord>,
     /// The same for the holders of rows.
     troubled_rows: Vec<&'a PgRecord>,
     /// The groups with stripes that cannot be rebuilt, each with their number.
@@ -119,6 +121,7 @@ impl<'a> Facts<'a> {
             view,
             survey,
             fault_sets: hosts.by_fault_set(state),
+            zones: ZoneFacts::of(state, &hosts, &causes),
             hosts,
             causes,
             unreported,
@@ -247,10 +250,14 @@ impl<'a> Facts<'a> {
         }
         assessment.volumes = self.volumes.iter().map(|(volume, impact)| (*volume, *impact)).collect();
         assessment.pools = self.pools.iter().map(PoolFacts::assessment).collect();
+        for pool in &mut assessment.pools {
+            pool.copying_needs = pool.copying_needs.map(|remedy| self.for_zone(remedy));
+        }
         if assessment.safety != Safety::Unavailable {
             assessment.critical_hosts = self.critical_hosts();
             assessment.critical_fault_sets = self.critical_fault_sets();
         }
+        assessment.zones = self.zone_assessments(assessment.safety);
         assessment.unplaced_managers = self.unplaced_managers();
         assessment.is_single_host = self.hosts.is_single;
         assessment.remedies = remedies;

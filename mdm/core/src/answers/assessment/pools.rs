@@ -20,6 +20,7 @@ use crate::observed::groups::TAKEOVER_MS;
 use crate::observed::local::LocalBytes;
 use crate::observed::room::{CopySpace, coded_bytes, data_bytes, fits, needs_target, room, saved_by_coding};
 use crate::planning::reconcile::{balance, local};
+use crate::replicated::placement::{Slot, ZoneLimit};
 use crate::replicated::state::{FaultUnit, PgRecord, of_pool};
 
 /// Advised space brings a pool down to this level, and adds at least a tenth.
@@ -98,7 +99,15 @@ pub(crate) struct PoolFacts<'a> {
 struct Targets<'a> {
     space: OnceCell<CopySpace<'a>>,
     /// How each fault unit with a troubled device becomes a target again, the best remedy first.
-    returns: OnceCell<BTreeSet<(Remedy, FaultUnit)>>,
+    returns: OnceCell<BTreeSet<Return>>,
+}
+
+/// What makes a fault unit a target for copies again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Return {
+    pub(crate) remedy: Remedy,
+    pub(crate) unit: FaultUnit,
+    pub(crate) zone: Option<ZoneLimit>,
 }
 
 impl<'a> PoolFacts<'a> {
@@ -238,10 +247,10 @@ impl<'a> PoolFacts<'a> {
             return causes.link_to_all(state, &[primary], space.targets(state, record));
         }
         let working = || state.staying_isr(record).filter(|device| !causes.devices.contains_key(device));
-        let is_free = |unit: FaultUnit| working().all(|device| state.fault_unit(device) != Some(unit));
+        let taken = state.taken_by(working());
         let mut returning = targets.returns.get_or_init(|| self.returns(facts)).iter();
-        Some(match returning.find(|(_, unit)| is_free(*unit)) {
-            Some((remedy, _)) => *remedy,
+        Some(match returning.find(|own| taken.is_free(own.unit, own.zone)) {
+            Some(own) => own.remedy,
             None if space.is_awaited_by(state, record) => self.more_space(),
             None => Remedy::AddServer { pool: self.pool.id },
         })
@@ -255,14 +264,15 @@ impl<'a> PoolFacts<'a> {
         targets.space.get_or_init(|| CopySpace::of(facts.view.observed, facts.survey, self.pool))
     }
 
-    pub(super) fn returns(&self, facts: &Facts<'_>) -> BTreeSet<(Remedy, FaultUnit)> {
+    pub(crate) fn returns(&self, facts: &Facts<'_>) -> BTreeSet<Return> {
         let mut best = BTreeMap::new();
         for (row, sds) in facts.survey.in_pool(self.pool.id).filter_map(|row| Some((row, row.sds?))) {
             if let Some(remedy) = facts.causes.outage(row).filter(|remedy| *remedy != COPYING) {
-                best.entry(FaultUnit::of(sds)).and_modify(|known| *known = remedy.min(*known)).or_insert(remedy);
+                let Slot { unit, zone, .. } = Slot::on(sds, 0, self.pool.extra.zone_copies_max);
+                best.entry((unit, zone)).and_modify(|known| *known = remedy.min(*known)).or_insert(remedy);
             }
         }
-        best.into_iter().map(|(unit, remedy)| (remedy, unit)).collect()
+        best.into_iter().map(|((unit, zone), remedy)| Return { remedy, unit, zone }).collect()
     }
 
     /// The remedy for a pool that is short of space.
@@ -282,7 +292,7 @@ impl<'a> PoolFacts<'a> {
     /// The remedies for a pool that is full or nearly so. New `space` helps only after data has moved to it, and data moves only while
     /// the pool has all its copies.
     pub(crate) fn relief(&self, facts: &Facts<'_>, space: Remedy) -> Vec<Remedy> {
-        let outages = self.returns(facts).into_iter().map(|(remedy, _)| remedy);
+        let outages = self.returns(facts).into_iter().map(|own| own.remedy);
         let obstacles = outages.chain(self.lacking.remedies.iter().copied()).chain(self.pause());
         let first = obstacles.filter(|remedy| !matches!(remedy, Remedy::AddSpace { .. } | Remedy::Wait { .. })).min();
         let even = fits(facts.state, self.pool, |device| !facts.causes.devices.contains_key(&device));

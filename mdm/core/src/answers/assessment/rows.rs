@@ -10,7 +10,7 @@ use mdm_api::model::DeviceState;
 use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
-use super::pools::{Affected, COPYING, PoolFacts};
+use super::pools::{Affected, COPYING, PoolFacts, Return};
 use crate::observed::groups::TAKEOVER_MS;
 use crate::replicated::state::State;
 use crate::replicated::state::{FaultUnit, PgRecord};
@@ -33,7 +33,7 @@ struct Places {
     working: BTreeSet<FaultUnit>,
     with_space: BTreeSet<FaultUnit>,
     /// How other fault units become usable, the best remedy first.
-    returns: BTreeSet<(Remedy, FaultUnit)>,
+    returns: BTreeSet<Return>,
 }
 
 impl Places {
@@ -132,8 +132,8 @@ fn obstacle(
     if places.with_space.iter().any(is_free) {
         return None;
     }
-    Some(match places.returns.iter().find(|(_, unit)| is_free(unit)) {
-        Some((remedy, _)) => *remedy,
+    Some(match places.returns.iter().find(|own| is_free(&own.unit)) {
+        Some(own) => own.remedy,
         None if places.working.iter().any(is_free) => own.more_space(),
         None => Remedy::AddServer { pool: own.pool.id },
     })

@@ -10,8 +10,11 @@ use super::{Levels, striped_bytes, usable_bytes, used_bytes};
 use crate::observed::Observed;
 use crate::observed::local::LocalBytes;
 use crate::observed::survey::{Row, Survey};
-use crate::replicated::placement::Slot;
+use crate::replicated::placement::{Slot, ZoneLimit};
 use crate::replicated::state::{FaultUnit, PgRecord, State};
+
+/// Copies that break the rule for zones fill a device to at most this level, so that its zone stays writable.
+const CROWDING_PERCENT: u64 = 75;
 
 /// The space that is left for new copies, after those in progress.
 pub(crate) struct CopySpace<'a> {
@@ -22,16 +25,18 @@ pub(crate) struct CopySpace<'a> {
     levels: Option<Levels>,
     /// Bytes below the limit for copies. Devices beyond it are left out.
     left: BTreeMap<DeviceId, u64>,
+    /// The part of these bytes that lies above [`CROWDING_PERCENT`]. Empty unless the pool follows the rule for zones.
+    margins: BTreeMap<DeviceId, u64>,
     /// Fault units with a device that works, each with the most that is left on such a device.
-    working: BTreeMap<FaultUnit, Option<u64>>,
+    working: BTreeMap<(FaultUnit, Option<ZoneLimit>), Option<u64>>,
 }
 
 impl<'a> CopySpace<'a> {
     pub(crate) fn of(observed: &'a Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
         let group_bytes = striped_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
         let levels = (survey.state().pgs.local_count(pool.id) > 0).then(|| Levels::of(observed, survey, pool));
-        let mut space =
-            Self { group_bytes, local: &observed.local, levels, left: BTreeMap::new(), working: BTreeMap::new() };
+        let (left, margins, working) = Default::default();
+        let mut space = Self { group_bytes, local: &observed.local, levels, left, margins, working };
         let (rows, slots): (Vec<&Row<'_>>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
         for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Use::Copy)) {
@@ -41,10 +46,12 @@ impl<'a> CopySpace<'a> {
                 && !row.report.is_some_and(|report| report.full || report.nearly_full || report.copies_wait)
             {
                 space.left.insert(row.id, left);
+                let margin = usable.saturating_sub(slot.weight / 100 * CROWDING_PERCENT);
+                space.margins.extend(slot.zone.map(|_| (row.id, margin)));
             }
             let is_in_service = row.is_fit && row.sds.is_some_and(|sds| sds.maintenance.is_none());
             if is_in_service && !observed.stalled().contains_key(&row.id) {
-                let most = space.working.entry(slot.unit).or_default();
+                let most = space.working.entry((slot.unit, slot.zone)).or_default();
                 *most = space.left.get(&row.id).copied().max(*most);
             }
         }
@@ -64,6 +71,12 @@ impl<'a> CopySpace<'a> {
     /// True if a copy of this group fits on the device.
     pub(crate) fn fits(&self, pg: PgId, device: DeviceId) -> bool {
         self.left.get(&device).is_some_and(|left| *left >= self.bytes_of(pg))
+    }
+
+    /// The same for a copy that its zone holds in place of another zone.
+    pub(crate) fn fits_with_margin(&self, pg: PgId, device: DeviceId) -> bool {
+        let known = self.left.get(&device).zip(self.margins.get(&device));
+        known.is_some_and(|(left, margin)| *left >= self.bytes_of(pg).saturating_add(*margin))
     }
 
     /// Counts in a copy that was just planned.
@@ -89,7 +102,8 @@ impl<'a> CopySpace<'a> {
 
     /// True if only a lack of space keeps a group that [needs a target](needs_target) from getting one.
     pub(crate) fn is_awaited_by(&self, state: &State, record: &PgRecord) -> bool {
-        self.working.keys().any(|unit| is_free(*unit, state, record)) && !self.has_target(state, record)
+        let taken = state.taken_by(state.staying_isr(record));
+        self.working.keys().any(|(unit, zone)| taken.is_free(*unit, *zone)) && !self.has_target(state, record)
     }
 
     /// True if a device could take the group's next copy now.
@@ -99,14 +113,10 @@ impl<'a> CopySpace<'a> {
 
     /// The fault units of these devices.
     pub(crate) fn targets<'s>(&'s self, state: &'s State, record: &'s PgRecord) -> impl Iterator<Item = FaultUnit> {
-        let bytes = self.bytes_of(record.config.pg);
-        let with_space = self.working.iter().filter(move |(_, most)| **most >= Some(bytes)).map(|(unit, _)| *unit);
-        with_space.filter(|unit| is_free(*unit, state, record))
+        let (bytes, taken) = (self.bytes_of(record.config.pg), state.taken_by(state.staying_isr(record)));
+        let with_space = self.working.iter().filter(move |(_, most)| **most >= Some(bytes)).map(|(place, _)| *place);
+        with_space.filter(move |(unit, zone)| taken.is_free(*unit, *zone)).map(|(unit, _)| unit)
     }
-}
-
-fn is_free(unit: FaultUnit, state: &State, record: &PgRecord) -> bool {
-    state.staying_isr(record).all(|device| state.fault_unit(device) != Some(unit))
 }
 
 /// True if the group lacks a copy, and none is being made. Ask this first: a [`CopySpace`] takes a pass over all devices.

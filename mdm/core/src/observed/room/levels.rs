@@ -1,7 +1,7 @@
 //! How full the devices of a pool will be once the copies under way have moved. Local groups are placed by this.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
@@ -12,7 +12,7 @@ use super::{scaled, usable_bytes, used_bytes};
 use crate::observed::Observed;
 use crate::observed::survey::Survey;
 use crate::replicated::limits::LOCAL_COPIES_MAX;
-use crate::replicated::placement::{Slot, greatest};
+use crate::replicated::placement::{Slot, Taken, ZoneLimit, greatest};
 use crate::replicated::state::FaultUnit;
 
 /// One percentage point of a fill.
@@ -24,6 +24,7 @@ const FOLLOWING_GAP: u64 = 5 * POINT;
 
 struct Level {
     unit: FaultUnit,
+    zone: Option<ZoneLimit>,
     size_bytes: u64,
     /// What it holds now, and the same part of its size as it has used of its space or its chunk table, whichever is more.
     used_bytes: u64,
@@ -53,8 +54,8 @@ impl Level {
 /// The devices of a pool that placement may use.
 pub(crate) struct Levels {
     all: BTreeMap<DeviceId, Level>,
-    /// Of those that work and are not being evacuated.
-    mean: u64,
+    /// Of those that work and are not being evacuated. Where copies cannot change their zone, each zone has its own.
+    means: BTreeMap<Option<ZoneLimit>, u64>,
     /// The copies of local groups in each fault unit.
     local_copies: BTreeMap<FaultUnit, u64>,
 }
@@ -64,7 +65,10 @@ impl Levels {
         let (state, local) = (survey.state(), &observed.local);
         let (rows, slots): (Vec<_>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
-        let (mut all, mut taken, mut size) = (BTreeMap::new(), 0_u64, 0_u64);
+        let (mut all, mut sums) = (BTreeMap::new(), BTreeMap::<_, (u64, u64)>::new());
+        let zones = BTreeSet::from_iter(slots.iter().filter_map(|slot| slot.zone));
+        let are_zones_apart =
+            zones.iter().map(|zone| usize::from(zone.copies_max)).sum::<usize>() == pool.copies.into();
         let mut local_copies = BTreeMap::new();
         for ((row, slot), limit_bytes) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Use::LocalCopy)) {
             let used_bytes = used_bytes(row).unwrap_or_default();
@@ -74,17 +78,21 @@ impl Levels {
             let retired = state.pgs.kept_local(row.id, pool.id).filter(|_| !is_short);
             let level = Level {
                 unit: slot.unit,
+                zone: slot.zone,
                 size_bytes: slot.weight,
                 used_bytes,
                 taken_bytes: used_bytes.max(of_table),
                 incoming: 0,
                 outgoing: retired.map(|pg| local.of_group(pg)).sum(),
-                limit_bytes,
+                // Local groups can bring a device more primaries to keep space for than striped ones do.
+                limit_bytes: limit_bytes
+                    .min(Use::LocalCopy.used_bytes(slot.weight, row.copies.min(slots.len() as u64))),
                 groups: row.copies + row.kept,
                 groups_max: observed.groups_max(row.device, slot.weight),
             };
             if row.is_fit && !state.is_evacuated(row.id) {
-                (taken, size) = (taken.saturating_add(level.taken_bytes), size.saturating_add(slot.weight));
+                let (taken, size) = sums.entry(slot.zone.filter(|_| are_zones_apart)).or_default();
+                (*taken, *size) = (taken.saturating_add(level.taken_bytes), size.saturating_add(slot.weight));
             }
             all.insert(row.id, level);
             *local_copies.entry(slot.unit).or_default() += row.copies - row.striped.all;
@@ -98,11 +106,14 @@ impl Levels {
                 all.entry(plan.from).and_modify(|level| level.outgoing += bytes);
             }
         }
-        Self { all, mean: scaled(taken, 100 * POINT, size), local_copies }
+        let means = sums.into_iter().map(|(zone, (taken, size))| (zone, scaled(taken, 100 * POINT, size))).collect();
+        Self { all, means, local_copies }
     }
 
-    pub(crate) fn mean(&self) -> u64 {
-        self.mean
+    /// The mean fill of the devices that can take this one's copies.
+    pub(crate) fn mean(&self, device: DeviceId) -> u64 {
+        let of_zone = self.all.get(&device).and_then(|level| self.means.get(&level.zone));
+        of_zone.or(self.means.get(&None)).copied().unwrap_or(0)
     }
 
     pub(crate) fn devices(&self) -> impl Iterator<Item = DeviceId> {
@@ -116,7 +127,7 @@ impl Levels {
 
     /// The fill above which a device gives local copies away.
     pub(crate) fn ceiling(&self, device: DeviceId) -> u64 {
-        self.all.get(&device).map_or(0, Level::limit).max(self.mean + ABOVE_MEAN)
+        self.all.get(&device).map_or(0, Level::limit).max(self.mean(device) + ABOVE_MEAN)
     }
 
     /// True if a copy of a group of so many bytes may follow its user to a device. That needs space to spare, and a place in the budget.
@@ -145,10 +156,13 @@ impl Levels {
         self.all.get(&device).is_some_and(|level| level.outgoing > 0)
     }
 
-    /// Of the devices outside these units that `may` and whose journals can hold one more group, the emptiest. Each group counts as one
+    /// Of the devices in free places that `may` and whose journals can hold one more group, the emptiest. Each group counts as one
     /// unit more than it has, so that empty ones spread too.
-    pub(crate) fn emptiest(&self, taken: &[FaultUnit], may: impl Fn(DeviceId) -> bool) -> Option<DeviceId> {
-        let free = self.all.iter().filter(|(_, level)| !taken.contains(&level.unit) && level.groups < level.groups_max);
+    pub(crate) fn emptiest(&self, taken: &Taken, may: impl Fn(DeviceId) -> bool) -> Option<DeviceId> {
+        let free = self
+            .all
+            .iter()
+            .filter(|(_, level)| taken.is_free(level.unit, level.zone) && level.groups < level.groups_max);
         let ranked = free.map(|(device, level)| (Reverse(level.fill_with(level.groups * UNIT_BYTES)), *device));
         greatest(ranked, may).map(|(_, device)| device)
     }

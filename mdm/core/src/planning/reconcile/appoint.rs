@@ -31,7 +31,7 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
     batches(&updates.take(PG_STARTS_MAX).collect::<Vec<_>>())
 }
 
-fn batches(updates: &[PgUpdate]) -> Vec<Command> {
+pub(super) fn batches(updates: &[PgUpdate]) -> Vec<Command> {
     updates.chunks(PG_UPDATES_MAX).flat_map(|updates| batch(updates.to_vec())).collect()
 }
 

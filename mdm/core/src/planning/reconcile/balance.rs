@@ -15,7 +15,7 @@ use crate::observed::survey::Survey;
 use crate::replicated::command::{Command, PgUpdate, PgUpdateKind};
 use crate::replicated::limits::BALANCE_MOVES_MAX;
 use crate::replicated::placement::{Move, PoolTable, mix};
-use crate::replicated::state::{FaultUnit, PgRecord, State};
+use crate::replicated::state::{PgRecord, State};
 
 /// Moves to begin.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Command> {
@@ -107,8 +107,7 @@ fn next_move<'a>(
 ) -> Option<Move> {
     let evacuate = |(pg, members): (PgId, &[DeviceId])| {
         let from = *members.iter().find(|member| evacuated.contains(member))?;
-        let others = members.iter().filter(|member| **member != from);
-        let taken: Vec<FaultUnit> = others.filter_map(|member| state.fault_unit(*member)).collect();
+        let taken = state.taken_by(members.iter().copied().filter(|member| *member != from));
         let to =
             table.choose(&taken, mix(u64::from(pg.index)), |device| may_receive(device) && !state.is_slow(device))?;
         Some(Move { pg, from, to })

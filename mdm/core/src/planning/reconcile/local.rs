@@ -160,7 +160,7 @@ impl<'a> Planner<'a> {
         } else if fill > levels.ceiling(device) {
             Some(Reason::Relief)
         } else {
-            (self.may_even && fill > levels.mean() + UNEVEN).then_some(Reason::Evening)
+            (self.may_even && fill > levels.mean(device) + UNEVEN).then_some(Reason::Evening)
         }
     }
 
@@ -213,8 +213,7 @@ impl<'a> Planner<'a> {
         if self.moving >= moves_max || is_planned() || !is_whole(state, record) {
             return None;
         }
-        let others = config.isr.iter().filter(|member| **member != from);
-        let taken = Vec::from_iter(others.filter_map(|member| state.fault_unit(*member)));
+        let taken = state.taken_by(config.isr.iter().copied().filter(|member| *member != from));
         let stays_on_server = reason == Reason::Evening && self.is_at_home(record, from);
         let is_allowed = |device: DeviceId| {
             config.holders().all(|holder| holder != device)

@@ -29,6 +29,7 @@ mod rows;
 pub mod shares;
 pub mod slow;
 pub mod snapshot;
+pub mod split;
 pub mod stalled;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,8 @@ pub struct Reconcilers {
     slowness_at: Nanos,
     /// When it last looked for emptied branches.
     branches_at: Option<Nanos>,
+    /// When it last looked for groups that are led across a broken link.
+    split_at: Option<Nanos>,
     /// When there was nothing to even out: what stands there for long need not be looked at all the time.
     even_at: Option<Nanos>,
     /// What a look at the whole state has found, if the state has not changed since.
@@ -129,6 +132,10 @@ impl Reconcilers {
         }
         let seen = self.seen.get_or_insert_with(|| Seen::of(state));
         commands.extend(stalled::propose(state, observed, now));
+        if self.split_at.is_none_or(|at| now.ms_since(at) >= REPAIR_REST_MS) {
+            self.split_at = Some(now);
+            commands.extend(split::propose(state, observed, timing, now));
+        }
         if std::mem::replace(&mut self.slowness_at, observed.slowness.measured_at) != observed.slowness.measured_at {
             commands.extend(slow::marks(state, observed));
         }
@@ -212,6 +219,7 @@ fn are_devices_settled(state: &State) -> bool {
         && state.unsettled_pgs().into_iter().all(|record| {
             record.earlier_leases_over
                 && record.uncertain.is_empty()
+                && !record.is_crowded
                 && record.config.transfer_target.is_none()
                 && is_whole(state, record)
         })

@@ -8,6 +8,8 @@
 //!
 //! A copy is made only where it leaves space for writes. If clients fill that space meanwhile, incomplete copies are deleted.
 
+mod zones;
+
 use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,8 +25,8 @@ use crate::observed::room::CopySpace;
 use crate::observed::survey::Survey;
 use crate::replicated::command::{Command, PgUpdate, PgUpdateKind};
 use crate::replicated::limits::{COPY_CHANGES_MAX, PG_UPDATES_MAX};
-use crate::replicated::placement::{PoolTable, mix};
-use crate::replicated::state::{FaultUnit, PgRecord, State};
+use crate::replicated::placement::{PoolTable, Taken, mix};
+use crate::replicated::state::{PgRecord, State};
 
 /// Steps towards all copies.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
@@ -42,6 +44,7 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
         tables: BTreeMap::new(),
         survey: OnceCell::new(),
         spaces: BTreeMap::new(),
+        zone_moves: state.pgs.busy().filter(|record| record.is_crowded && record.replacing.is_some()).count(),
     };
     let mut updates = Vec::new();
     // Groups with the fewest copies first.
@@ -67,7 +70,7 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
 
 /// Most groups, most of the time, need nothing.
 fn needs_repair(state: &State, record: &PgRecord) -> bool {
-    record.config.primary.is_some() && !super::is_whole(state, record)
+    record.config.primary.is_some() && (record.is_crowded || !super::is_whole(state, record))
 }
 
 /// True if the group's pool is getting more copies, or the group has a copy that its pool no longer wants.
@@ -86,6 +89,8 @@ struct View<'a> {
     tables: BTreeMap<StoragePoolId, PoolTable>,
     survey: OnceCell<Survey<'a>>,
     spaces: BTreeMap<StoragePoolId, CopySpace<'a>>,
+    /// The moves out of crowded zones that are under way or planned.
+    zone_moves: usize,
 }
 
 impl<'a> View<'a> {
@@ -108,7 +113,9 @@ impl<'a> View<'a> {
         }
         let moving_to = record.replacing.map(|replacing| replacing.to);
         let is_out = |device: DeviceId| self.state.is_in_maintenance(device) && self.state.is_staying(device);
-        let is_awaited = |device: &DeviceId| Some(*device) == moving_to || is_out(*device);
+        let is_awaited = |device: &DeviceId| {
+            Some(*device) == moving_to || is_out(*device) || self.state.relieves_zone(record, *device)
+        };
         if let Some(device) = record.config.learners.iter().copied().find(|device| !is_awaited(device)) {
             return Some(PgUpdateKind::DropLearner { device });
         }
@@ -123,7 +130,7 @@ impl<'a> View<'a> {
         let device = match record.config.isr.iter().copied().find(leaving) {
             Some(device) => device,
             None if self.state.counted_isr(record).count() > copies => self.surplus(record)?,
-            None => return None,
+            None => return self.spread_over_zones(record),
         };
         let left = self
             .state
@@ -146,21 +153,24 @@ impl<'a> View<'a> {
         targets.next().map(|device| PgUpdateKind::MovePrimary { device })
     }
 
-    /// Of one copy too many without a plan the one that goes, never the primary: one that shares its fault unit, or else the one on the
-    /// device that has the most too many, or for a local group on the fullest that is not at home.
+    /// Of one copy too many without a plan the one that goes, never the primary: one that shares its fault unit or crowds its zone, or
+    /// else the one on the device that has the most too many, or for a local group on the fullest that is not at home.
     fn surplus(&mut self, record: &PgRecord) -> Option<DeviceId> {
         let (state, pg) = (self.state, record.config.pg);
         let others = state.counted_isr(record).filter(|device| Some(*device) != record.config.primary);
-        let is_alone = |device: DeviceId| state.is_separate(record, device);
+        let taken = state.taken_by(state.counted_isr(record));
+        let is_well_placed = |device: DeviceId| {
+            (state.is_separate(record, device), !taken.is_over(state.slot_of(device).and_then(|slot| slot.zone)))
+        };
         if pg.is_local() {
             let homes = &self.observed.homes;
             let levels = self.space(pg.pool)?.levels()?;
             let is_at_home = |device| homes.is_at_home(state, pg, device);
             return others
-                .min_by_key(|own| (is_alone(*own), is_at_home(*own), Reverse(levels.fill_with(*own, 0)), *own));
+                .min_by_key(|own| (is_well_placed(*own), is_at_home(*own), Reverse(levels.fill_with(*own, 0)), *own));
         }
         let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
-        let device = others.min_by_key(|device| (is_alone(*device), table.deficit(*device), *device))?;
+        let device = others.min_by_key(|device| (is_well_placed(*device), table.deficit(*device), *device))?;
         table.unplace(device);
         Some(device)
     }
@@ -186,7 +196,7 @@ impl<'a> View<'a> {
             return Some(PgUpdateKind::DropLearner { device: replaced.from });
         }
         let live = learners.iter().filter(|device| self.is_live(record, **device)).count();
-        if live > missing {
+        if live > missing || self.has_returned_to_zone(record) {
             return self.fewer(record);
         }
         if live == missing {
@@ -197,18 +207,10 @@ impl<'a> View<'a> {
             // A member has failed, or is being emptied: its place is free, nobody is waited for.
             let leaving = record.config.isr.iter().copied().find(|device| !self.state.is_staying(*device));
             let replaces = leaving.filter(|_| record.replacing.is_none());
-            return self.add(record, replaces);
+            return self.choose(record).map(|device| PgUpdateKind::AddLearner { device, replaces });
         }
-        // A server in maintenance mode is expected to return with its data.
-        let is_late = |device| {
-            let is_in_trouble = self.observed.is_well(self.state, device) && self.is_stuck(record, device);
-            is_in_trouble
-                || is_too_slow(self.state, record, device)
-                || self.observed.lost_ms(device, self.now) >= self.timing.rebuild_grace_ms
-                    && !self.observed.awaits_opening(self.state, device, self.now)
-        };
-        let overdue = |device: &DeviceId| is_late(*device) && !self.state.is_in_maintenance(*device);
-        let from = lost.into_iter().find(overdue)?;
+        let overdue = Vec::from_iter(lost.filter(|device| self.is_overdue(record, *device)));
+        overdue.first()?;
         match record
             .replacing
             .map(|replacing| replacing.to)
@@ -216,11 +218,29 @@ impl<'a> View<'a> {
         {
             // The replacement is lost as well: given up after the same grace, if there is another, and planned anew.
             Some(to) => {
-                let is_over = overdue(&to) && self.choose(record).is_some();
+                let is_over = overdue.contains(&to) && self.choose(record).is_some();
                 is_over.then_some(PgUpdateKind::DropLearner { device: to })
             }
-            None => self.add(record, record.replacing.is_none().then_some(from)),
+            None => {
+                let device = self.choose(record)?;
+                let replaces = self.replaced_by(record, device, &overdue).filter(|_| record.replacing.is_none());
+                Some(PgUpdateKind::AddLearner { device, replaces })
+            }
         }
+    }
+
+    /// True if a learner is no longer waited for. A server in maintenance mode is expected to return with its data.
+    fn is_overdue(&self, record: &PgRecord, device: DeviceId) -> bool {
+        let is_late =
+            self.is_away_for(record, device, self.timing.rebuild_grace_ms) || is_too_slow(self.state, record, device);
+        is_late && !self.state.is_in_maintenance(device)
+    }
+
+    /// True if the device has been lost, full or out of its primary's reach for so long.
+    fn is_away_for(&self, record: &PgRecord, device: DeviceId, ms: u64) -> bool {
+        self.observed.is_well(self.state, device) && self.is_stuck_for(record, device, ms)
+            || self.observed.lost_ms(device, self.now) >= ms
+                && !self.observed.awaits_opening(self.state, device, self.now)
     }
 
     /// A lost member has come back while its place was being filled: the one that is nearer to the end stays.
@@ -232,24 +252,39 @@ impl<'a> View<'a> {
         record.config.learners.contains(&device).then_some(PgUpdateKind::DropLearner { device })
     }
 
-    fn add(&mut self, record: &PgRecord, replaces: Option<DeviceId>) -> Option<PgUpdateKind> {
-        self.choose(record).map(|device| PgUpdateKind::AddLearner { device, replaces })
-    }
-
     /// The device that a copy is to be made on.
     fn choose(&mut self, record: &PgRecord) -> Option<DeviceId> {
+        let taken = self.taken(record);
+        self.choose_beside(record, &taken, false).or_else(|| self.choose_in_crowded_zone(record, taken))
+    }
+
+    /// The places of the copies that stay or are being made. A member that is still waited for keeps its place in its zone.
+    fn taken(&self, record: &PgRecord) -> Taken {
+        let state = self.state;
+        let (live, lost): (Vec<DeviceId>, Vec<DeviceId>) = record
+            .config
+            .learners
+            .iter()
+            .filter(|own| state.is_staying(**own))
+            .partition(|own| self.is_live(record, **own));
+        let mut taken = state.taken_by(state.staying_isr(record).chain(live));
+        let awaited = lost.into_iter().filter(|own| state.is_counted(*own) && !self.is_overdue(record, *own));
+        awaited.filter_map(|own| state.slot_of(own)).for_each(|slot| taken.add_zone(slot));
+        taken
+    }
+
+    fn choose_beside(&mut self, record: &PgRecord, taken: &Taken, needs_margin: bool) -> Option<DeviceId> {
         let (state, pg) = (self.state, record.config.pg);
-        let stays = state
-            .staying_isr(record)
-            .chain(record.config.learners.iter().copied().filter(|d| state.is_staying(*d) && self.is_live(record, *d)));
-        let taken: Vec<FaultUnit> = stays.filter_map(|device| state.fault_unit(device)).collect();
         let is_only_slow = |own: &DeviceId| state.is_slow(*own) && self.can_take_copy(record, *own);
         let has_slow_copy = record.config.learners.iter().any(is_only_slow);
         self.space(pg.pool)?;
         let (observed, grace_ms) = (self.observed, self.timing.rebuild_grace_ms);
+        let is_returning = zones::returning(state, observed, record, (self.now, grace_ms));
         let space = self.spaces.get_mut(&pg.pool)?;
-        let is_able =
-            |device| space.fits(pg, device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
+        let fits = |device| if needs_margin { space.fits_with_margin(pg, device) } else { space.fits(pg, device) };
+        let is_able = |device| {
+            fits(device) && observed.is_well(state, device) && !state.is_in_maintenance(device) && !is_returning(device)
+        };
         let may =
             |device: DeviceId| is_able(device) && !record.config.names(device) && !record.config.keeps_newer(device);
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
@@ -262,11 +297,11 @@ impl<'a> View<'a> {
                         && levels.is_spacious(device, &record.config, space.bytes_of(pg))
                 };
                 return levels
-                    .emptiest(&taken, |device| is_home(device) && may(device))
-                    .or_else(|| levels.emptiest(&taken, may));
+                    .emptiest(taken, |device| is_home(device) && may(device))
+                    .or_else(|| levels.emptiest(taken, may));
             }
             let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
-            table.choose(&taken, mix(u64::from(pg.index)), may)
+            table.choose(taken, mix(u64::from(pg.index)), may)
         };
         // One that is slow or was stuck lately is better than none. But slowness alone moves no copy to another slow device.
         let is_better_than_none =
@@ -291,11 +326,11 @@ impl<'a> View<'a> {
 
     /// True if the device answers and can take a copy from the group's primary.
     fn can_take_copy(&self, record: &PgRecord, device: DeviceId) -> bool {
-        self.observed.is_well(self.state, device) && !self.is_stuck(record, device)
+        self.observed.is_well(self.state, device) && !self.is_stuck_for(record, device, self.timing.rebuild_grace_ms)
     }
 
-    fn is_stuck(&self, record: &PgRecord, device: DeviceId) -> bool {
-        stuck_at(self.state, self.observed, record, device, self.timing.rebuild_grace_ms)
+    fn is_stuck_for(&self, record: &PgRecord, device: DeviceId, ms: u64) -> bool {
+        stuck_at(self.state, self.observed, record, device, ms)
             .is_some_and(|at| self.now.ms_since(at) < self.timing.heard_within_ms())
     }
 }

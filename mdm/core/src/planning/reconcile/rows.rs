@@ -16,7 +16,7 @@ use mdm_api::timing::Timing;
 use crate::observed::Observed;
 use crate::replicated::command::{Command, LeaderCommand, RowChange, RowUpdate};
 use crate::replicated::limits::PG_UPDATES_MAX;
-use crate::replicated::placement::{ONE, PoolTable, mix, slots};
+use crate::replicated::placement::{ONE, PoolTable, Taken, mix, slots};
 use crate::replicated::state::{FaultUnit, State};
 
 #[cfg(test)]
@@ -321,6 +321,7 @@ impl<'a> Planner<'a> {
     fn search_holder(&mut self, taken: &[FaultUnit], seed: u64) -> Option<DeviceId> {
         *self.searches.get_mut() += 2;
         let is_well = |device| self.devices.get(&device).is_some_and(|own: &Device| own.standing == Standing::Well);
+        let taken = &Taken::of_units(taken);
         self.table.choose(taken, seed, is_well).or_else(|| self.table.choose(taken, seed, |_| true))
     }
 
@@ -359,8 +360,8 @@ impl<'a> Planner<'a> {
         let former = position.kept.iter().rev().copied().find(|kept| is_candidate(*kept));
         let is_quick = |device| is_candidate(device) && !self.devices[&device].is_slow;
         let to = former
-            .or_else(|| self.table.choose(&[], seed, is_quick))
-            .or_else(|| self.table.choose(&[], seed, is_candidate))?;
+            .or_else(|| self.table.choose(&Taken::default(), seed, is_quick))
+            .or_else(|| self.table.choose(&Taken::default(), seed, is_candidate))?;
         Some(RowChange::Move { position: id, to, is_balancing: false })
     }
 

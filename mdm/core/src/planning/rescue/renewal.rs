@@ -9,7 +9,7 @@ use mdm_api::epoch::{Epoch, Revision, Term};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, KeyId, MdmId, PgId, ProcessIncarnation};
 use mdm_api::map::{ClusterMap, MapKey, MapObject};
-use mdm_api::model::{Device, DomainKey, Mdm, MdmRole, System};
+use mdm_api::model::{Device, DomainKey, Mdm, MdmRole, Sds, System};
 use mdm_api::recollection::{CopyContent, RESCUE_REVISIONS};
 
 use super::Rescue;
@@ -102,7 +102,10 @@ impl State {
         devices.for_each(|(_, device)| state.devices.put(device.clone()));
         let is_in_domain = |domain| domains.contains_key(domain);
         let servers = self.sds.iter().filter(|(_, sds)| is_in_domain(&sds.protection_domain));
-        state.sds.extend(servers.clone().map(|(id, sds)| (*id, sds.clone())));
+        // Zones are no roles.
+        let zone_of =
+            |sds: &Sds| end.sds.get(&sds.id).unwrap_or(sds).zone.filter(|id| end.zones().names.contains_key(id));
+        state.sds.extend(servers.clone().map(|(id, sds)| (*id, Sds { zone: zone_of(sds), ..sds.clone() })));
         let registrations = servers.filter_map(|(id, _)| Some((*id, self.registrations.get(id)?.clone())));
         state.registrations.extend(registrations);
         let sets = self.fault_sets.iter().filter(|(_, set)| is_in_domain(&set.protection_domain));
@@ -146,6 +149,7 @@ fn record_of(config: PgConfig) -> PgRecord {
         replacing: None,
         new_copies: Default::default(),
         is_doubled: false,
+        is_crowded: false,
     }
 }
 
@@ -188,6 +192,8 @@ impl Rescue {
         // A new manager may have the id of the only lost one, whose removal must count too.
         former.extend(self.is_from_map.then_some(MdmId(0)));
         state.mdms.retain(|id, _| *id == self.mdm);
+        state.settle_zones();
+        state.mark_all_crowded();
         for mdm in state.mdms.values_mut() {
             (mdm.role, mdm.voter) = (MdmRole::Manager, true);
         }

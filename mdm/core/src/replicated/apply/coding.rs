@@ -45,6 +45,9 @@ impl State {
         choice: CodingChoice,
         accepts_no_spare: bool,
     ) -> Result<Option<Scheme>, CommandError> {
+        if matches!(choice, CodingChoice::Scheme(_) | CodingChoice::Auto) {
+            check_codable(pool)?;
+        }
         let (units, parity) = (self.fault_units_of(pool), usize::from(pool.copies) - 1);
         let needs = |scheme: &Scheme| scheme.width() + usize::from(!accepts_no_spare);
         let mut fitting = Scheme::ALL.into_iter().filter(|scheme| scheme.parity() == parity);
@@ -113,6 +116,21 @@ impl State {
 
     /// The fault units in which the pool has devices that are to stay.
     pub(crate) fn fault_units_of(&self, pool: &StoragePool) -> usize {
-        Units::of(slots_in(self, pool.id).map(|(_, slot)| slot)).0.len()
+        Units::of(slots_in(self, pool.id).map(|(_, slot)| slot)).count()
     }
+}
+
+fn check_codable(pool: &StoragePool) -> Result<(), CommandError> {
+    let (reason, remedy) = match pool {
+        _ if pool.extra.zone_copies_max.is_some() => {
+            ("is spread over zones, and coded data would not survive the loss of one", "use a pool within one zone")
+        }
+        _ if pool.copies > 3 => ("has four copies", "change --copies to 2 or 3 first"),
+        _ => return Ok(()),
+    };
+    refuse(
+        ErrorCode::WrongState,
+        format!("Storage pool '{}' cannot have erasure coding: it {reason}", pool.name),
+        remedy,
+    )
 }

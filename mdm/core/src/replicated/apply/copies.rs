@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use mdm_api::command::{CommandResult, ObjectRef};
 use mdm_api::copies::Undecided;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::StoragePoolId;
 use mdm_api::map::MapKey;
 use serde::{Deserialize, Serialize};
@@ -25,24 +26,25 @@ pub(crate) struct Growing {
     pub(crate) min_isr: u8,
 }
 
-/// How many copies must be in sync for writes: `asked`, or the default for that number of copies where it is 0.
-pub(super) fn min_isr_for(copies: u8, asked: u8) -> Result<u8, CommandError> {
-    if !(2..=3).contains(&copies) {
-        return refuse(ErrorCode::InvalidArgument, format!("A pool cannot keep {copies} copies"), "use 2 or 3");
-    }
-    // Two copies: ScaleIO's behaviour, one survivor serves and is rebuilt at once. Three: two must hold a write.
-    let min_isr = if asked == 0 { copies - 1 } else { asked };
-    if min_isr > copies {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            format!("{copies} copies cannot have {min_isr} in sync"),
-            format!("use 1 to {copies}"),
-        );
-    }
-    Ok(min_isr)
-}
-
 impl State {
+    /// How many copies must be in sync for writes: `asked`, or the default for that number of copies where it is 0.
+    pub(super) fn min_isr_for(&self, copies: u8, asked: u8) -> Result<u8, CommandError> {
+        let (most, remedy) = if self.follows(Feature::Zones) { (4, "use 2, 3 or 4") } else { (3, "use 2 or 3") };
+        if !(2..=most).contains(&copies) {
+            return refuse(ErrorCode::InvalidArgument, format!("A pool cannot keep {copies} copies"), remedy);
+        }
+        // Two copies: ScaleIO's behaviour, one survivor serves and is rebuilt at once. With more, two must hold a write.
+        let min_isr = if asked == 0 { (copies - 1).min(2) } else { asked };
+        if min_isr > copies {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("{copies} copies cannot have {min_isr} in sync"),
+                format!("use 1 to {copies}"),
+            );
+        }
+        Ok(min_isr)
+    }
+
     /// `copies` or `min_isr` 0: as it is, or the default for another number of copies.
     pub(super) fn set_copies(&mut self, pool: &ObjectRef, copies: u8, min_isr: u8) -> CommandResult {
         let record = self.find_pool(pool)?;
@@ -56,7 +58,12 @@ impl State {
         let copies = if copies == 0 { before } else { copies };
         let growing = self.growing.get(&id).copied();
         let wanted = growing.map_or(present, |growing| growing.min_isr);
-        let min_isr = min_isr_for(copies, if min_isr == 0 && copies == before { wanted } else { min_isr })?;
+        let min_isr = self.min_isr_for(copies, if min_isr == 0 && copies == before { wanted } else { min_isr })?;
+        if copies == 4 && (record.scheme().is_some() || self.pgs.shards().widest_row(id) > 0) {
+            let message = format!("Storage pool '{name}' has erasure coding, which needs two or three copies");
+            let remedy = "switch erasure coding off, and wait until all data is mirrored again";
+            return refuse(ErrorCode::WrongState, message, remedy);
+        }
         let units: BTreeSet<FaultUnit> = slots(self, id).values().map(|slot| slot.unit).collect();
         let has_groups = self.pgs_of(id).next().is_some();
         if has_groups && copies > before && units.len() < usize::from(copies) {

@@ -42,6 +42,7 @@ impl State {
             );
         }
         let pool = pool.id;
+        self.check_zone_of_device(sds, pool)?;
         check_text("path", path)?;
         if !path.starts_with('/') {
             return refuse(ErrorCode::InvalidArgument, format!("'{path}' is not an absolute path"), "begin it with /");

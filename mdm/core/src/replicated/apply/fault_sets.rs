@@ -29,6 +29,7 @@ impl State {
             return object(id.0);
         }
         let mut changed = self.with_fault_set(id, set);
+        changed.check_fault_sets_in_zones()?;
         self.devices.of(id).for_each(|device| changed.follow_fault_units(device.pool));
         // Leaving a set only separates copies.
         if set.is_some() {
@@ -42,6 +43,10 @@ impl State {
         }
         changed.devices_of(id).into_iter().for_each(|device| changed.note_doubled_rows(device));
         changed.touch(MapKey::Sds(id));
+        if !changed.zones().names.is_empty() {
+            changed.settle_zones();
+            changed.mark_all_crowded();
+        }
         *self = changed;
         object(id.0)
     }

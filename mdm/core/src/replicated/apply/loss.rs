@@ -56,7 +56,7 @@ impl State {
             let target = record.config.holders().find(|other| *other != device && self.is_fit(*other));
             let target = target.or_else(|| {
                 let mut table = crate::replicated::placement::PoolTable::of(self, pg.pool);
-                table.choose(&[], u64::from(pg.index), |other| other != device && self.is_fit(other))
+                table.choose(&Default::default(), u64::from(pg.index), |other| other != device && self.is_fit(other))
             });
             let Some(target) = target else {
                 return refuse(

@@ -11,7 +11,7 @@ use mdm_api::model::{Maintenance, Sds};
 
 use super::{done, object, refuse};
 use crate::replicated::names::named;
-use crate::replicated::placement::{PoolTable, Slot};
+use crate::replicated::placement::{PoolTable, Slot, Units, slots_in};
 use crate::replicated::state::{FaultUnit, PgRecord, Replacement, State, rows_on};
 
 impl State {
@@ -103,7 +103,13 @@ impl State {
         let remedy = "omit --protected, or add a device on another server first";
         pools.into_iter().try_for_each(|pool| {
             let stays = |device, slot: &Slot| slot.unit != unit && !self.is_in_maintenance(device);
-            self.check_units_without(pool, &format!("SDS '{}'", sds.name), remedy, stays)
+            self.check_units_without(pool, &format!("SDS '{}'", sds.name), remedy, stays)?;
+            let left = slots_in(self, pool).filter(|(device, slot)| stays(*device, slot)).map(|(_, slot)| slot);
+            if Units::of(left).places() < self.pools[&pool].copies.into() {
+                let message = format!("The zone of SDS '{}' has no other server for its copies", sds.name);
+                return refuse(ErrorCode::TooFewFaultUnits, message, remedy);
+            }
+            Ok(())
         })
     }
 
@@ -121,9 +127,13 @@ impl State {
             if others().count() < copies {
                 continue;
             }
-            // The one that has the most too many.
+            // The one whose zone, and then whose device, has the most too many.
+            let taken = self.taken_by(others().chain([to]));
+            let is_spare = |member| taken.is_over(self.slot_of(member).and_then(|slot| slot.zone));
             let table = tables.entry(pg.pool).or_insert_with(|| PoolTable::of(self, pg.pool));
-            let Some(from) = others().min_by_key(|member| (table.deficit(*member), *member)) else { continue };
+            let Some(from) = others().min_by_key(|member| (!is_spare(*member), table.deficit(*member), *member)) else {
+                continue;
+            };
             if !pg.is_local() {
                 table.unplace(from);
             }

@@ -59,6 +59,7 @@ impl State {
             peer_address: peer_address.to_owned(),
             store_id,
             voter: false,
+            zone: None,
         };
         self.mdms.insert(id, mdm);
         self.touch(MapKey::Mdm(id));

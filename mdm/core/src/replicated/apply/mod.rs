@@ -58,6 +58,7 @@ mod user;
 mod uses;
 mod volume;
 mod volume_coding;
+mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -110,6 +111,7 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     state.volumes.update_index();
     if result.is_ok() {
         state.add_groups_of_changed_volumes();
+        state.follow_zones();
         state.update_rescue_notes(&entry.command);
         state.note_secrets(&entry.command);
     }
@@ -358,6 +360,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_project_user(name, *role, password_hash, project)
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
+        A::Zone(command) => state.zone_command(command, context.at_s),
         A::Share(command) => state.share_command(command),
         A::Trash(command) => state.trash_command(command, context),
         A::Coding(CodingCommand::SetVolume { volume, stays_mirrored }) => {

@@ -304,8 +304,8 @@ impl State {
         }
         let copies = usize::from(self.pools.get(&pg.pool).map_or(0, |pool| pool.copies));
         let replacing = record.replacing.is_some_and(|replacing| replacing.to == device);
-        // One in maintenance catches up although another copy was made for it.
-        let is_needed = replacing || self.is_in_maintenance(device);
+        // One in maintenance, or in a zone that was away, catches up although another copy was made for it.
+        let is_needed = replacing || self.is_in_maintenance(device) || self.relieves_zone(record, device);
         if !is_needed && self.count_copies(self.counted_isr(record)) >= copies {
             return wrong_member(pg, device, "not needed any more");
         }

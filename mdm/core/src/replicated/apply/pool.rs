@@ -14,8 +14,8 @@ use mdm_api::map::MapKey;
 use mdm_api::model::{RebuildSpeed, StoragePool};
 use mdm_api::placement::PLACEMENT_VERSION;
 
-use super::copies::min_isr_for;
 use super::name::{check_name, in_use};
+use super::zones::limit_for;
 use super::{AFTER_THE_UPGRADE, done, object, refuse};
 use crate::replicated::limits::{FIRST_PG_COUNT_MAX, PGS_MAX, STORAGE_POOLS_MAX};
 use crate::replicated::placement::{Planner, Slot};
@@ -41,7 +41,7 @@ impl State {
         // Three copies in sync leave nothing to decide.
         let undecided = (is_open && min_isr < 3).then_some(Undecided { min_isr });
         let copies = if is_open { default_copies(0) } else { copies };
-        let min_isr = min_isr_for(copies, min_isr)?;
+        let min_isr = self.min_isr_for(copies, min_isr)?;
         let pg_count = if pg_count == 0 { PG_COUNT_DEFAULT } else { pg_count };
         if !pg_count.is_power_of_two() || pg_count > PG_COUNT_MAX {
             return refuse(
@@ -149,7 +149,11 @@ impl State {
     /// The devices that a pool's first table may use.
     pub(crate) fn ready_slots(&self, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
         let own = self.devices_with_servers().filter(|(device, sds)| device.pool == pool && is_fit(device, *sds));
-        own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds)?))).collect()
+        let own = Vec::from_iter(own);
+        // The rule for zones holds as far as these devices allow. Repair does the rest when the others are back.
+        let most = self.pools.get(&pool).filter(|pool| pool.extra.zone_copies_max.is_some());
+        let most = most.and_then(|pool| limit_for(pool, own.iter().copied()));
+        own.into_iter().filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds, most)?))).collect()
     }
 
     /// The members of the groups that a pool lacks, chosen at its first volume: by then the devices are there, and nothing has to be

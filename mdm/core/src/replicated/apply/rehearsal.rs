@@ -1,7 +1,8 @@
 //! Failures that operators rehearse: a data server behaves as if its host were gone, and comes back by itself.
 
 use mdm_api::command::{CommandResult, ObjectRef};
-use mdm_api::error::ErrorCode;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{SdsId, ZoneId};
 use mdm_api::limits::REHEARSAL_MS;
 use mdm_api::map::MapKey;
 use mdm_api::model::Sds;
@@ -16,6 +17,27 @@ impl State {
     /// One server at a time, and only while all volumes go on without it.
     pub(super) fn rehearse_failure(&mut self, sds: &ObjectRef, at_s: u64) -> CommandResult {
         let record = self.find_sds(sds)?.clone();
+        self.check_rehearsal(&record, at_s)?;
+        self.check_copies_beside(&record)?;
+        self.silence(record.id, at_s);
+        object(record.id.0)
+    }
+
+    /// The same for all data servers of a zone at once.
+    pub(super) fn rehearse_zone_failure(&mut self, zone: ZoneId, at_s: u64) -> CommandResult {
+        self.servers_in(zone).try_for_each(|sds| self.check_rehearsal(sds, at_s))?;
+        // Volumes go on without the zone if it could go into maintenance.
+        self.clone().maintain_zone(zone, UNDER_WAY_S, at_s)?;
+        Vec::from_iter(self.servers_in(zone).map(|sds| sds.id)).into_iter().for_each(|sds| self.silence(sds, at_s));
+        object(zone.0)
+    }
+
+    fn silence(&mut self, sds: SdsId, at_s: u64) {
+        self.sds.entry(sds).and_modify(|sds| sds.rehearsal_s = Some(at_s));
+        self.touch(MapKey::Sds(sds));
+    }
+
+    fn check_rehearsal(&self, record: &Sds, at_s: u64) -> Result<(), CommandError> {
         if !record.connected || record.maintenance.is_some() {
             return refuse(
                 ErrorCode::WrongState,
@@ -32,19 +54,13 @@ impl State {
                 "try again in a few seconds",
             );
         }
-        self.check_copies_beside(&record)?;
-        if let Some(sds) = self.sds.get_mut(&record.id) {
-            sds.rehearsal_s = Some(at_s);
-            self.touch(MapKey::Sds(record.id));
-        }
-        object(record.id.0)
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use mdm_api::command::AdminCommand;
-    use mdm_api::ids::SdsId;
 
     use super::*;
     use crate::testing::{Live, World, code, id};

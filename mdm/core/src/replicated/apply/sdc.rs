@@ -69,7 +69,16 @@ impl State {
         let id = SdcId(self.ids.allocate());
         self.sdcs.insert(
             id,
-            Sdc { id, guid, name: name.map(str::to_owned), address, ip: None, nvme: None, is_replicator: false },
+            Sdc {
+                id,
+                guid,
+                name: name.map(str::to_owned),
+                address,
+                ip: None,
+                nvme: None,
+                is_replicator: false,
+                zone: None,
+            },
         );
         self.touch(MapKey::Sdc(id));
         Ok(id)

@@ -42,11 +42,17 @@ impl State {
         }
         self.check_addresses_are_free(addresses)?;
         self.check_count("SDSs", self.sds.len(), FIRST_SDS_MAX, SDS_MAX)?;
+        let set = fault_set.map(|set| set.id);
         let mut sds = Sds {
             id: SdsId::default(),
             name: name.to_owned(),
             protection_domain: domain,
-            fault_set: fault_set.map(|set| set.id),
+            zone: self
+                .sds
+                .values()
+                .find(|other| other.fault_set.is_some() && other.fault_set == set)
+                .and_then(|other| other.zone),
+            fault_set: set,
             addresses: addresses.to_vec(),
             incarnation: None,
             connected: false,

@@ -40,6 +40,7 @@ impl State {
             peer_address: create.mdm_peer_address.clone(),
             store_id: create.mdm_store_id,
             voter: true,
+            zone: None,
         };
         let admin = User {
             id: UserId(self.ids.allocate()),
@@ -53,6 +54,7 @@ impl State {
                 name: create.name.clone(),
                 rescue_notes: None,
                 takes_batches: create.log_rules >= Feature::BatchedChanges.log_rules(),
+                zones: Default::default(),
             },
             authority_certificate_pem: create.authority_certificate_pem.clone(),
             authority_key_pem: create.authority_key_pem.clone(),

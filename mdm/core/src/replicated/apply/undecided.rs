@@ -10,7 +10,6 @@ use mdm_api::ids::StoragePoolId;
 use mdm_api::map::MapKey;
 use mdm_api::model::DeviceState;
 
-use super::copies::min_isr_for;
 use crate::replicated::state::{FaultUnit, State};
 
 impl State {
@@ -52,7 +51,7 @@ impl State {
         }
         // A large pool keeps the groups that were made for a first volume which was then refused.
         self.discard_table(id);
-        let min_isr = min_isr_for(copies, undecided.min_isr).expect("1 and 2 in sync suit any number of copies");
+        let min_isr = self.min_isr_for(copies, undecided.min_isr).expect("1 and 2 in sync suit any number of copies");
         self.pools.entry(id).and_modify(|pool| (pool.copies, pool.min_isr) = (copies, min_isr));
         self.touch(MapKey::StoragePool(id));
     }

@@ -2,8 +2,7 @@
 
 use mdm_api::ids::{DeviceId, PgId};
 
-use super::{ONE, PoolTable, mix};
-use crate::replicated::state::FaultUnit;
+use super::{ONE, PoolTable, Slot, Taken, mix};
 
 /// One replica that should lie elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +29,9 @@ impl PoolTable {
         let most = self.usable().map(|(.., deficit)| -deficit).max().unwrap_or_default();
         let receivers =
             self.usable().filter(|(device, _, deficit)| *deficit > 0 && most + deficit >= two && may(*device));
-        let mut receivers: Vec<(DeviceId, FaultUnit, i64)> = receivers.collect();
+        let mut receivers: Vec<(DeviceId, Slot, i64)> = receivers.collect();
         receivers.sort_by_key(|(device, _, deficit)| (std::cmp::Reverse(*deficit), *device));
-        for (to, unit, deficit) in receivers {
+        for (to, slot, deficit) in receivers {
             let mut best: Option<(i64, u64, Move)> = None;
             for (pg, members) in groups.clone() {
                 for from in members {
@@ -41,7 +40,7 @@ impl PoolTable {
                     // Hysteresis: a smaller gain is not worth the copying, and could go back and forth.
                     let is_better =
                         surplus + deficit >= two && best.as_ref().is_none_or(|(most, seed, _)| (*most, *seed) < key);
-                    if is_better && self.slots.contains_key(from) && self.fits(members, *from, unit) {
+                    if is_better && self.slots.contains_key(from) && self.fits(members, *from, slot) {
                         best = Some((key.0, key.1, Move { pg, from: *from, to }));
                     }
                 }
@@ -55,11 +54,10 @@ impl PoolTable {
         None
     }
 
-    /// True if a device of that unit may take the place of `from` among the members.
-    fn fits(&self, members: &[DeviceId], from: DeviceId, unit: FaultUnit) -> bool {
-        members
-            .iter()
-            .filter(|member| **member != from)
-            .all(|member| self.slots.get(member).is_some_and(|slot| slot.unit != unit))
+    /// True if that device may take the place of `from` among the members.
+    fn fits(&self, members: &[DeviceId], from: DeviceId, to: Slot) -> bool {
+        let others = || members.iter().filter(|member| **member != from).map(|member| self.slots.get(member));
+        others().all(|slot| slot.is_some_and(|slot| slot.unit != to.unit))
+            && (to.zone.is_none() || !Taken::from_iter(others().flatten().copied()).is_full(to.zone))
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use mdm_api::ids::{DeviceId, FaultSetId, SdsId};
 
-use super::{ONE, Slot, mix, targets};
+use super::{ONE, Slot, ZoneLimit, mix, targets};
 use crate::replicated::state::FaultUnit;
 
 const ONE_COPY: i64 = ONE as i64;
@@ -43,13 +43,13 @@ impl Planner {
                 partners: BTreeMap::new(),
             });
         }
-        let count = devices_of.len();
-        if count < copies {
-            return Err(count);
+        let (count, places) = (devices_of.len(), super::Units::of(slots.values().copied()).places());
+        if places < copies {
+            return Err(places);
         }
         let unit = |(unit, devices): (FaultUnit, Vec<Device>)| {
             let (FaultUnit::FaultSet(FaultSetId(number)) | FaultUnit::Sds(SdsId(number))) = unit;
-            Unit { number, shared: vec![0; count], devices }
+            Unit { number, zone: slots[&devices[0].id].zone, shared: vec![0; count], devices }
         };
         let all: Vec<Unit> = devices_of.into_iter().map(unit).collect();
         let mut order: Vec<Rank> = all
@@ -87,6 +87,7 @@ struct Device {
 struct Unit {
     /// The id of its fault set or server.
     number: u64,
+    zone: Option<ZoneLimit>,
     /// How many groups it shares with each unit.
     shared: Vec<u32>,
     devices: Vec<Device>,
@@ -152,8 +153,13 @@ impl Units {
 
     /// Returns a position in the order.
     fn choose_unit(&self, index: u32, groups_left: i64, members: &[Member]) -> usize {
-        let is_open = |rank: &Rank| members.iter().all(|(taken, _)| *taken != rank.place);
-        let first = self.order.iter().position(is_open).expect("there are at least as many units as copies");
+        let is_full = |zone: ZoneLimit| {
+            members.iter().filter(|(taken, _)| self.all[*taken].zone == Some(zone)).count() >= zone.copies_max.into()
+        };
+        let is_open = |rank: &Rank| {
+            members.iter().all(|(taken, _)| *taken != rank.place) && !self.all[rank.place].zone.is_some_and(is_full)
+        };
+        let first = self.order.iter().position(is_open).expect("there are at least as many places as copies");
         let best = self.order[first].deficit;
         // A unit that needs one of every group that is left (rounding aside) must be in this one too.
         let must = best > (groups_left - 1) * ONE_COPY + ONE_COPY / 2;

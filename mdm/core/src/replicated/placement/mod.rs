@@ -1,7 +1,8 @@
 //! The choice of devices for groups.
 //!
 //! First the constraint: two copies of a group never lie in one fault unit (a fault set, or a server that is in none).
-//! Then balance: each device's share of replicas follows its size, as far as the constraint allows. Then mesh: every device
+//! Next the [rule for zones](zones).
+//! Then balance: each device's share of replicas follows its size, as far as these allow. Then mesh: every device
 //! shares groups with as many others as possible, so that a rebuild reads from all of them. Then the fewest moves: a
 //! table that is good enough is left alone. Integers only, and ties are broken by a fixed mix, so that every member of the
 //! metadata manager's group comes to the same table.
@@ -11,6 +12,7 @@ mod initial;
 mod share;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::collections::BTreeMap;
 
@@ -26,12 +28,16 @@ pub use initial::initial_table;
 pub(crate) use mdm_api::placement::mix;
 pub use share::usable_bytes;
 pub(crate) use share::{ONE, Units, targets};
+pub(crate) use zones::zone_copies_max;
+pub use zones::{Taken, ZoneLimit};
 
 /// A device as placement sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// What it fails with.
     pub unit: FaultUnit,
+    /// `None` if its pool does not follow the rule for zones.
+    pub zone: Option<ZoneLimit>,
     /// Its size: what its share follows. Never 0.
     pub weight: u64,
 }
@@ -48,7 +54,7 @@ pub struct PoolTable {
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     /// `None`: placement may not use the device.
-    unit: Option<FaultUnit>,
+    slot: Option<Slot>,
     /// Replicas that it should have, in 2^-20ths.
     target: u64,
     /// Replicas that it has, the ones on their way included.
@@ -69,14 +75,20 @@ pub fn slots(state: &State, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
 /// The same, in order.
 pub(crate) fn slots_in(state: &State, pool: StoragePoolId) -> impl Iterator<Item = (DeviceId, Slot)> {
     let own = state.devices_with_servers().filter(move |(device, _)| device.pool == pool);
-    own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds)?)))
+    let zone_copies_max = state.zone_copies_max(pool);
+    own.filter_map(move |(device, sds)| Some((device.id, Slot::of(device, sds, zone_copies_max)?)))
 }
 
 impl Slot {
     /// `None`: placement may not use the device.
-    pub(crate) fn of(device: &Brief, sds: Option<&Sds>) -> Option<Self> {
-        let slot = Self { unit: FaultUnit::of(sds?), weight: device.size_bytes.max(1) };
-        (device.state == DeviceState::Normal).then_some(slot)
+    pub(crate) fn of(device: &Brief, sds: Option<&Sds>, zone_copies_max: Option<u8>) -> Option<Self> {
+        (device.state == DeviceState::Normal).then_some(Self::on(sds?, device.size_bytes, zone_copies_max))
+    }
+
+    /// A device of this size on a server, in a pool with that limit.
+    pub(crate) fn on(sds: &Sds, size_bytes: u64, zone_copies_max: Option<u8>) -> Self {
+        let zone = sds.zone.zip(zone_copies_max).map(|(zone, copies_max)| ZoneLimit { zone, copies_max });
+        Self { unit: FaultUnit::of(sds), zone, weight: size_bytes.max(1) }
     }
 }
 
@@ -104,9 +116,8 @@ impl PoolTable {
         loads: impl Iterator<Item = (DeviceId, u64)>,
     ) -> Self {
         let targets = slots.iter().zip(targets(&slots, copies, pg_count).into_values());
-        let mut shares: BTreeMap<DeviceId, Share> = targets
-            .map(|((device, slot), target)| (*device, Share { unit: Some(slot.unit), target, load: 0 }))
-            .collect();
+        let mut shares: BTreeMap<DeviceId, Share> =
+            targets.map(|((device, slot), target)| (*device, Share { slot: Some(*slot), target, load: 0 })).collect();
         loads.for_each(|(device, load)| shares.entry(device).or_default().load += load);
         Self { slots, shares }
     }
@@ -116,15 +127,15 @@ impl PoolTable {
         self.shares.get(&device).map_or(0, Share::deficit)
     }
 
-    /// The devices that placement may use, each with its unit and its deficit.
-    fn usable(&self) -> impl Iterator<Item = (DeviceId, FaultUnit, i64)> + Clone {
-        self.shares.iter().filter_map(|(device, share)| Some((*device, share.unit?, share.deficit())))
+    /// The devices that placement may use, each with its deficit.
+    fn usable(&self) -> impl Iterator<Item = (DeviceId, Slot, i64)> + Clone {
+        self.shares.iter().filter_map(|(device, share)| Some((*device, share.slot?, share.deficit())))
     }
 
-    /// The best device for one more copy beside the ones that stay in those units: of those that `may`, one that has the
+    /// The best device for one more copy beside the ones that stay: of those that `may`, one that has the
     /// most too few; among equals, one that `seed` picks. Counts it in.
-    pub fn choose(&mut self, taken: &[FaultUnit], seed: u64, may: impl Fn(DeviceId) -> bool) -> Option<DeviceId> {
-        let candidates = self.usable().filter(|(_, unit, _)| !taken.contains(unit));
+    pub fn choose(&mut self, taken: &Taken, seed: u64, may: impl Fn(DeviceId) -> bool) -> Option<DeviceId> {
+        let candidates = self.usable().filter(|(_, slot, _)| taken.is_free(slot.unit, slot.zone));
         let (best, _) = greatest(candidates.clone().map(|(device, _, deficit)| (deficit, device)), &may)?;
         // Within one replica of the best, the seed decides: neighbours in the table do not all go to one device.
         let one = i64::try_from(ONE).unwrap_or(i64::MAX);
@@ -160,5 +171,5 @@ pub(crate) fn greatest<R: Ord + Copy>(
 
 /// Bytes of data that the pool's devices could hold without any reserve. It bounds the sizes of thin volumes, by a rule of the log.
 pub(crate) fn raw_capacity(state: &State, pool: &StoragePool) -> u64 {
-    Units::of(slots_in(state, pool.id).map(|(_, slot)| slot)).usable_bytes(pool.copies)
+    Units::of(slots_in(state, pool.id).map(|(_, slot)| Slot { zone: None, ..slot })).usable_bytes(pool.copies)
 }

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::ids::{DeviceId, FaultSetId, PgId, SdsId, StoragePoolId};
+use mdm_api::ids::{DeviceId, FaultSetId, PgId, SdsId, StoragePoolId, ZoneId};
 use proptest::prelude::*;
 
 use super::*;
 
 fn slot(unit: u64, weight: u64) -> Slot {
     let unit = if unit.is_multiple_of(3) { FaultUnit::FaultSet(FaultSetId(unit)) } else { FaultUnit::Sds(SdsId(unit)) };
-    Slot { unit, weight }
+    Slot { unit, zone: None, weight }
 }
 
 /// `units[u]` are the weights of the devices of unit u.
@@ -108,6 +108,31 @@ proptest! {
     }
 
     #[test]
+    fn first_tables_and_their_balancing_keep_the_rule_for_zones(
+        (units, _) in any_units(),
+        copies in 2..=4_usize,
+        zones in proptest::collection::vec(0..3_u64, 9),
+    ) {
+        let zone_of = |device: &DeviceId| ZoneId(zones[(device.0 >> 32) as usize - 1]);
+        let mut slots = devices(&units);
+        let limit = zone_copies_max(slots.iter().map(|(id, slot)| (slot.unit, Some(zone_of(id)))), copies as u8);
+        let Some(copies_max) = limit.filter(|_| units.len() >= copies) else { return Ok(()) };
+        slots.iter_mut().for_each(|(id, slot)| slot.zone = Some(ZoneLimit { zone: zone_of(id), copies_max }));
+        let all: u64 = targets(&slots, copies, 256).values().sum();
+        prop_assert!((copies as u64 * 256 * ONE).abs_diff(all) < ONE, "the shares add up to all copies");
+        let mut table = initial_table(&slots, copies, 256).unwrap();
+        for _ in 0..2 {
+            assert_separate(&table, &slots, copies);
+            prop_assert!(table.iter().all(|own| !Taken::from_iter(own.iter().map(|id| slots[id])).is_crowded()));
+            even_out(&slots, &mut table, copies);
+        }
+        // The stated capacity is what the devices hold when the first one has its share of it.
+        let (usable, shares) = (usable_bytes(&slots, copies as u8), targets(&slots, copies, 256));
+        let holds = slots.iter().map(|(id, slot)| slot.weight * 256 * ONE / shares[id]).min().unwrap();
+        prop_assert!(usable.abs_diff(holds) <= 1, "{usable} and {holds}");
+    }
+
+    #[test]
     fn a_replacement_goes_only_where_the_constraint_allows((units, copies) in any_units(), lost in 0..20_usize) {
         let slots = devices(&units);
         let table = initial_table(&slots, copies, 64).unwrap();
@@ -118,7 +143,7 @@ proptest! {
         for (index, members) in table.iter().enumerate().filter(|(_, members)| members.contains(&gone)) {
             let taken: Vec<FaultUnit> =
                 members.iter().filter(|member| **member != gone).map(|member| slots[member].unit).collect();
-            if let Some(device) = pool.choose(&taken, index as u64, |_| true) {
+            if let Some(device) = pool.choose(&Taken::of_units(&taken), index as u64, |_| true) {
                 prop_assert!(!taken.contains(&left[&device].unit));
                 prop_assert!(device != gone);
             } else {

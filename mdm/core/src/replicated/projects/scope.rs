@@ -55,14 +55,12 @@ fn is_own_job(state: &State, project: &str, command: &Admin) -> bool {
     match command {
         Admin::StartJob { .. } | Admin::CancelJob { .. } if !state.follows(Feature::LocalVolumes) => false,
         Admin::CancelJob { job: named } => {
-            let by_id = named.0.parse().ok().and_then(|id| state.jobs.get(&id));
-            let mut failed = state.jobs.values().filter(|job| matches!(job.outcome, Some(Outcome::Failed { .. })));
-            match by_id.or_else(|| state.active_jobs().find(|job| state.is_job_of(job, named))) {
-                Some(job) => is_own(job),
-                None => {
-                    find_own(state, project, named).is_ok()
-                        && failed.all(|job| !state.is_job_of(job, named) || is_own(job))
-                }
+            let has_failed = |job: &Job| matches!(job.outcome, Some(Outcome::Failed { .. }));
+            let mut meant = state.jobs_to_cancel(named, has_failed).peekable();
+            match meant.peek() {
+                Some(job) if job.outcome.is_none() || job.id.to_string() == named.0 => is_own(job),
+                // Which failure is still open depends on the time, which this check does not know.
+                _ => find_own(state, project, named).is_ok() && meant.all(is_own),
             }
         }
         _ => true,

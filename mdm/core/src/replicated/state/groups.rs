@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::PgRecord;
 use super::shard_index::ShardIndex;
 
-/// What a primary role weighs in [`Holding::excess_roles`]. Two and three copies divide it.
-pub(crate) const ROLE: i64 = 6;
+/// What a primary role weighs in [`Holding::excess_roles`]. Two, three and four copies divide it.
+pub(crate) const ROLE: i64 = 12;
 
 /// What the groups say of one device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,6 +128,7 @@ fn is_busy(record: &PgRecord) -> bool {
         || !record.suspects.is_empty()
         || record.replacing.is_some()
         || record.is_doubled
+        || record.is_crowded
 }
 
 /// The values of each key.

@@ -66,6 +66,9 @@ pub struct PgRecord {
     /// A change of fault sets has put two in-sync members into one fault unit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_doubled: bool,
+    /// A zone has more in-sync members than the pool allows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_crowded: bool,
 }
 
 impl PgRecord {
@@ -97,6 +100,7 @@ impl PgRecord {
             replacing: None,
             new_copies: BTreeSet::new(),
             is_doubled: false,
+            is_crowded: false,
         }
     }
 

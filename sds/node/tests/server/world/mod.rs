@@ -167,7 +167,13 @@ impl World {
             starts: 0,
         };
         let mut objects = vec![
-            MapObject::System(System { id: SYSTEM, name: "test".to_owned(), rescue_notes: None, takes_batches: false }),
+            MapObject::System(System {
+                id: SYSTEM,
+                name: "test".to_owned(),
+                rescue_notes: None,
+                takes_batches: false,
+                zones: Default::default(),
+            }),
             MapObject::ProtectionDomain(ProtectionDomain {
                 id: DOMAIN,
                 name: "d".to_owned(),
@@ -231,6 +237,7 @@ impl World {
                 maintenance: None,
                 rehearsal_s: None,
                 address_roles: Default::default(),
+                zone: None,
             }));
             objects.push(MapObject::Device(Device {
                 id: device(number),

@@ -22,6 +22,7 @@ fn member(id: u64, name: &str, role: MdmRole, connected: bool) -> MdmView {
         peer_address: format!("10.0.0.{id}:9011"),
         store_id: id,
         voter: true,
+        zone: None,
     };
     MdmView { mdm, connected }
 }
@@ -108,6 +109,7 @@ fn view() -> SystemView {
         maintenance: None,
         rehearsal_s: None,
         address_roles: Default::default(),
+        zone: None,
     };
     let device = Device {
         id: DeviceId(0xd76c_3bd9_0000_0000),
@@ -137,6 +139,7 @@ fn view() -> SystemView {
         address: "10.0.0.21:40000".to_owned(),
         ip: None,
         is_replicator: false,
+        zone: None,
     };
     let mapping = Mapping {
         volume: VolumeId(0x5a2c_67b9_0000_0000),
@@ -166,7 +169,13 @@ fn view() -> SystemView {
         authority_pem: None,
     };
     SystemView {
-        system: System { id: cluster.system, name: "sysname".to_owned(), rescue_notes: None, takes_batches: false },
+        system: System {
+            id: cluster.system,
+            name: "sysname".to_owned(),
+            rescue_notes: None,
+            takes_batches: false,
+            zones: Default::default(),
+        },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: domain,

@@ -46,8 +46,10 @@ fn a_clone_that_stays_on_another_host_than_its_source_is_named_after_an_hour() {
         for _ in 0..3 * minutes {
             let live = &mut watch.live;
             for (sdc, host) in clients.into_iter().zip(hosts) {
-                let report =
-                    IoReport { location: Some(Location { servers: vec![servers[host]] }), ..Default::default() };
+                let report = IoReport {
+                    location: Some(Location { servers: vec![servers[host]], zone: None }),
+                    ..Default::default()
+                };
                 live.observed.homes.note(&live.world.state, sdc, &report, live.now);
             }
             live.pass(20_000);

@@ -103,7 +103,13 @@ impl Planner<'_> {
         devices.retain(|id| self.may_even && (self.may_receive)(*id) && !config.keeps_newer(*id));
         let rank = |device: &DeviceId| (self.groups_of_band(config.pg, *device), levels.fill_with(*device, 0));
         let step = devices.into_iter().min_by_key(rank).and_then(|to| {
-            let rank = |own: &DeviceId| (state.fault_unit(*own) == state.fault_unit(to), levels.fill_with(*own, 0));
+            let slot = state.slot_of(to)?;
+            let makes_way = |from: DeviceId| {
+                state.taken_by(config.isr.iter().copied().filter(|own| *own != from)).is_free(slot.unit, slot.zone)
+            };
+            let rank = |own: &DeviceId| {
+                (state.fault_unit(*own) == Some(slot.unit), makes_way(*own), levels.fill_with(*own, 0))
+            };
             Some(Step::Copy { from: config.isr.iter().copied().max_by_key(rank)?, to })
         });
         step.unwrap_or(Step::Wait(LocalState::Postponed))

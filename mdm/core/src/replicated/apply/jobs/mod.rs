@@ -335,10 +335,7 @@ impl State {
     }
 
     pub(super) fn cancel_job(&mut self, reference: &ObjectRef, at_s: u64) -> CommandResult {
-        let is_of_volume = |job: &&Job| self.is_job_of(job, reference);
-        let failed = self.jobs.values().rev().filter(|job| job.open_failure(at_s).is_some());
-        let by_id = reference.0.parse().ok().and_then(|id| self.jobs.get(&id));
-        let found = by_id.or_else(|| self.active_jobs().chain(failed).find(is_of_volume));
+        let found = self.jobs_to_cancel(reference, |job| job.open_failure(at_s).is_some()).next();
         let Some(job) = found else { return self.cancel_old_move(reference) };
         if job.outcome == Some(Outcome::Done) {
             return refuse(
@@ -356,6 +353,18 @@ impl State {
             }
         });
         object(id.0)
+    }
+
+    /// The jobs that a text may mean, the best first: the one with this id, the active one of this volume, and its ended ones that
+    /// `is_open` accepts, the newest first.
+    pub(crate) fn jobs_to_cancel<'a>(
+        &'a self,
+        reference: &'a ObjectRef,
+        is_open: impl Fn(&Job) -> bool,
+    ) -> impl Iterator<Item = &'a Job> {
+        let by_id = reference.0.parse().ok().and_then(|id| self.jobs.get(&id));
+        let ended = self.jobs.values().rev().filter(move |job| is_open(job));
+        by_id.into_iter().chain(self.active_jobs().chain(ended).filter(|job| self.is_job_of(job, reference)))
     }
 
     fn cancel_old_move(&mut self, reference: &ObjectRef) -> CommandResult {

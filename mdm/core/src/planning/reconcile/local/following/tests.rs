@@ -68,8 +68,11 @@ impl Hosts {
             for (sdc, (servers, requests)) in &self.reports {
                 let reads = ClientTimes { requests: *requests, ..Default::default() };
                 let times = vec![(self.volume, ReadWrite { reads, ..Default::default() })];
-                let report =
-                    IoReport { times, location: Some(Location { servers: servers.clone() }), ..Default::default() };
+                let report = IoReport {
+                    times,
+                    location: Some(Location { servers: servers.clone(), zone: None }),
+                    ..Default::default()
+                };
                 self.live.observed.homes.note(&self.live.world.state, *sdc, &report, self.live.now);
             }
             let next = self.live.now.plus_ms(REPORT_MS);

@@ -1,12 +1,13 @@
-//! Which data servers and metadata managers fail together, because they run on one host or in one fault set.
+//! Which data servers and metadata managers fail together, because they run on one host, in one fault set or in one zone.
 //!
 //! Hosts are not stored. Daemons share a host if they have an address or their name in common.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::address::{host_of, is_localhost};
-use mdm_api::ids::{FaultSetId, MdmId, SdsId};
+use mdm_api::ids::{FaultSetId, MdmId, SdsId, ZoneId};
 use mdm_api::nvme::Target;
+use mdm_api::zone::Zone;
 
 use crate::replicated::state::State;
 
@@ -19,8 +20,11 @@ pub(crate) struct Host<'a> {
     /// In order.
     pub(crate) servers: Vec<SdsId>,
     pub(crate) managers: Vec<MdmId>,
-    /// If this stands for a whole fault set: the set, and the names of its hosts.
-    pub(crate) fault_set: Option<(FaultSetId, Vec<&'a str>)>,
+    /// Set if this stands for a whole fault set, or a whole zone.
+    pub(crate) fault_set: Option<FaultSetId>,
+    pub(crate) zone: Option<ZoneId>,
+    /// The names of the hosts that it then has.
+    parts: Vec<&'a str>,
 }
 
 impl<'a> Host<'a> {
@@ -32,10 +36,8 @@ impl<'a> Host<'a> {
     /// True if the NVMe target has this host's name or one of its addresses.
     pub(crate) fn runs(&self, target: &Target) -> bool {
         let is_own = |ip: String| self.addresses.iter().any(|address| address.trim_matches(['[', ']']) == ip);
-        let is_namesake = match &self.fault_set {
-            Some((_, hosts)) => hosts.contains(&target.name.as_str()),
-            None => target.name == self.name,
-        };
+        let is_namesake =
+            if self.parts.is_empty() { target.name == self.name } else { self.parts.contains(&target.name.as_str()) };
         is_namesake || target.ips.iter().any(|(ip, _)| is_own(ip.to_string()))
     }
 }
@@ -96,17 +98,44 @@ impl<'a> Hosts<'a> {
         for (id, servers) in members {
             let places = BTreeSet::from_iter(servers.iter().filter_map(|sds| self.number_of(*sds)));
             let Some(record) = state.fault_sets().get(&id).filter(|_| places.len() > 1) else { continue };
-            let hosts = || places.iter().map(|at| &self.all[*at]);
             sets.by_server.extend(servers.into_iter().map(|sds| (sds, sets.all.len())));
-            sets.all.push(Host {
-                name: &record.name,
-                addresses: hosts().flat_map(|host| &host.addresses).copied().collect(),
-                servers: Vec::from_iter(BTreeSet::from_iter(hosts().flat_map(|host| &host.servers).copied())),
-                managers: hosts().flat_map(|host| &host.managers).copied().collect(),
-                fault_set: Some((id, hosts().map(|host| host.name).collect())),
-            });
+            sets.all.push(Host { fault_set: Some(id), ..self.joined(&record.name, &places) });
         }
         sets
+    }
+
+    /// The named zones, each with all daemons of its hosts.
+    pub(crate) fn by_zone(&self, state: &'a State) -> Self {
+        let mut zones = Self::default();
+        for (id, name) in &state.zones().names {
+            let has_it = |mdm: &MdmId| state.mdms()[mdm].zone == Some(*id);
+            let of_managers = self.all.iter().enumerate().filter(|(_, host)| host.managers.iter().any(has_it));
+            let of_servers = state.servers_in(*id).filter_map(|sds| self.number_of(sds.id));
+            let places = BTreeSet::from_iter(of_servers.chain(of_managers.map(|(at, _)| at)));
+            zones.by_server.extend(state.servers_in(*id).map(|sds| (sds.id, zones.all.len())));
+            zones.all.push(Host { zone: Some(*id), ..self.joined(name, &places) });
+        }
+        zones
+    }
+
+    fn joined(&self, name: &'a str, places: &BTreeSet<usize>) -> Host<'a> {
+        let hosts = || places.iter().map(|at| &self.all[*at]);
+        Host {
+            name,
+            addresses: hosts().flat_map(|host| &host.addresses).copied().collect(),
+            servers: Vec::from_iter(BTreeSet::from_iter(hosts().flat_map(|host| &host.servers).copied())),
+            managers: hosts().flat_map(|host| &host.managers).copied().collect(),
+            parts: hosts().map(|host| host.name).collect(),
+            ..Host::default()
+        }
+    }
+
+    /// The zone of a manager: its own, or else that of its host's data servers.
+    pub(crate) fn zone_of(&self, state: &State, mdm: MdmId) -> Option<Zone> {
+        state.mdms().get(&mdm)?.zone.map(Zone::Named).or_else(|| {
+            let host = self.all.iter().find(|host| host.managers.contains(&mdm))?;
+            Some(Zone::of(&state.sds()[host.servers.first()?]))
+        })
     }
 
     /// The place of a server's host in `all`.

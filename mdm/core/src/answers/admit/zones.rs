@@ -1,0 +1,58 @@
+//! Commands about zones: which daemons they mean, and whether the data fits afterwards.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::{AdminCommand as Admin, ObjectRef};
+use mdm_api::epoch::Nanos;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::SdsId;
+use mdm_api::model::{Mdm, MdmRole};
+use mdm_api::zone::{Zone, ZoneCommand};
+
+use super::{Leader, refuse, removal};
+use crate::State;
+use crate::answers::advice::daemons_on;
+use crate::observed::topology::Hosts;
+
+/// The command as it is logged, or why it is not.
+pub(super) fn admit(state: &State, leader: &dyn Leader, now: Nanos, mut command: Admin) -> Result<Admin, CommandError> {
+    let Admin::Zone(own) = &mut command else { return Ok(command) };
+    match own {
+        ZoneCommand::Set { zone, hosts } => {
+            *hosts = daemons_of(state, hosts)?;
+            // The log refuses what cannot be done at all, and the audit list then has the attempt.
+            if let Ok(changed) = state.with_zone(Some(zone), hosts) {
+                let remedy = "add devices in the smaller zone first, or remove volumes";
+                removal::check_fit_after(state, &changed, leader.observed(), "spread over the zones", remedy)?;
+            }
+        }
+        ZoneCommand::Leave { hosts } => *hosts = daemons_of(state, hosts)?,
+        ZoneCommand::Prefer { zone: Some(zone) } => check_has_manager(state, zone)?,
+        ZoneCommand::Maintain { zone, .. } | ZoneCommand::Rehearse { zone } => leader.check_zone_stop(now, zone)?,
+        ZoneCommand::Prefer { zone: None } | ZoneCommand::Rename { .. } | ZoneCommand::EndMaintenance { .. } => {}
+    }
+    Ok(command)
+}
+
+fn daemons_of(state: &State, named: &[ObjectRef]) -> Result<Vec<ObjectRef>, CommandError> {
+    let (hosts, mut ids) = (Hosts::of(state), BTreeSet::new());
+    for text in named {
+        ids.extend(daemons_on(state, &hosts, &text.0)?);
+    }
+    // The ids of all kinds are written alike.
+    Ok(ids.into_iter().map(|id| ObjectRef(SdsId(id).to_string())).collect())
+}
+
+fn check_has_manager(state: &State, zone: &ObjectRef) -> Result<(), CommandError> {
+    let (hosts, zone) = (Hosts::of(state), state.find_zone(zone)?);
+    let can_lead = |mdm: &Mdm| mdm.role == MdmRole::Manager && hosts.zone_of(state, mdm.id) == Some(Zone::Named(zone));
+    if state.mdms().values().any(can_lead) {
+        return Ok(());
+    }
+    let message = format!("No metadata manager that can lead runs in zone '{}'", state.zones().name(zone));
+    refuse(
+        ErrorCode::WrongState,
+        message,
+        "add one there with `mdm join`, or put its host into the zone with `scli zone set`",
+    )
+}
