@@ -19,7 +19,8 @@ disks: file
 fileSize: ""
 
 # These two count only when the storage pool is created. 0 means the default.
-# 2 or 3 copies. The default is 3, or 2 with only two nodes or fault sets. With 2, writes rest on one disk while a node is drained.
+# 2, 3 or 4 copies. The default is 3; it is 4 in two zones, and 2 with only two nodes or fault sets.
+# With 2, writes rest on one disk while a node is drained.
 copies: 0
 placementGroups: 0
 
@@ -39,8 +40,10 @@ erasureCoding:
 managers: 3
 # Allows both copies on one node, if there is no other.
 singleNode: false
-# A node label, such as topology.kubernetes.io/zone. Nodes with the same value never hold two copies of the same data.
+# A node label that names racks. Nodes with the same value never hold two copies of the same data.
 faultSetLabel: ""
+# A node label that names rooms, such as topology.kubernetes.io/zone. Copies are spread over its values. A node without it adds no disks.
+zoneLabel: ""
 # The port of the console and the REST API on the managers' nodes. 0 turns them off.
 consolePort: 6643
 # The Service ashlar-console: ClusterIP, NodePort or LoadBalancer. An empty type creates none.

@@ -7,6 +7,7 @@ use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::ErrorCode;
+use mdm_api::ids::ZoneId;
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::model::{CSI_NAME_LABEL, DeviceState, SdcKind, Sds, UserRole, Volume};
 use mdm_api::project::Amount;
@@ -157,6 +158,7 @@ fn system(view: &SystemView) -> System {
         name: member.mdm.name.clone(),
         version: version(PeerRole::Mdm(member.mdm.id)),
         is_connected: member.connected,
+        zone: zone_name(view, member.mdm.zone),
         is_learner: !member.mdm.voter,
         addresses: vec![member.mdm.address.clone()],
         is_leader: view.cluster.leader == Some(member.mdm.id),
@@ -172,6 +174,7 @@ fn system(view: &SystemView) -> System {
         name: client.sdc.name.clone().unwrap_or_default(),
         version: version(PeerRole::Sdc(client.sdc.id)),
         is_connected: client.connected,
+        zone: zone_name(view, client.sdc.zone),
         has_mappings: in_use.contains(&client.sdc.id),
         silent_s: client.silent_ms / 1000,
         ..Daemon::default()
@@ -198,6 +201,10 @@ fn system(view: &SystemView) -> System {
     }
 }
 
+fn zone_name(view: &SystemView, zone: Option<ZoneId>) -> Option<String> {
+    zone.map(|zone| view.system.zones.name(zone).to_owned())
+}
+
 fn hosted_share(view: &SystemView, volume: &Volume) -> Option<HostedShare> {
     let share = volume.share().filter(|share| !share.is_stopping)?;
     let owner = share.owner.filter(|owner| share.active_user(*owner).is_none())?;
@@ -221,6 +228,7 @@ fn server(view: &SystemView, sds: &Sds) -> Daemon {
         addresses: sds.addresses.clone(),
         is_in_maintenance: sds.maintenance.is_some(),
         fault_set: view.fault_sets.iter().find(|set| Some(set.id) == sds.fault_set).map(|set| set.name.clone()),
+        zone: zone_name(view, sds.zone),
         devices: devices.collect(),
         ..Daemon::default()
     }

@@ -1,8 +1,8 @@
 {{- if not .Values.external }}
-{{- if and .Values.singleNode (eq (int .Values.copies) 3) }}
+{{- if and .Values.singleNode (ge (int .Values.copies) 3) }}
 {{- fail "singleNode runs two data servers, so copies must be 2" }}
 {{- end }}
-{{- $settings := pick .Values "nodes" "fileSize" "copies" "placementGroups" "transport" "managers" "singleNode" "faultSetLabel" "consolePort" }}
+{{- $settings := pick .Values "nodes" "fileSize" "copies" "placementGroups" "transport" "managers" "singleNode" "faultSetLabel" "zoneLabel" "consolePort" }}
 {{- $_ := merge $settings (pick .Values "drain" "upgrade" "deleteData" "forceUninstall" "failover" "policies" "erasureCoding") }}
 {{- $_ := set $settings "disks" (join "," .Values.disks) }}
 {{- $_ := set $settings "image" (include "system.image" .) }}

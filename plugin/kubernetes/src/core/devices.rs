@@ -23,11 +23,15 @@ impl Planner<'_> {
         node.labels.get(&self.facts.settings.fault_set_label).map(|value| shortened(value))
     }
 
+    /// The node's labelled fault set, or else its name.
+    pub(super) fn fault_unit(&self, node: &Node) -> String {
+        self.labelled_fault_set(node).unwrap_or(node.name.clone())
+    }
+
     /// How many nodes or labelled fault sets can have a data server.
     pub(super) fn fault_units(&self) -> usize {
         let servers = self.own_nodes().into_iter().filter(|node| self.can_take(node, Role::Server));
-        let units = servers.map(|node| self.labelled_fault_set(node).unwrap_or(node.name.clone()));
-        units.collect::<BTreeSet<_>>().len()
+        servers.map(|node| self.fault_unit(node)).collect::<BTreeSet<_>>().len()
     }
 
     /// A claim can get its volume before all nodes have joined. So a pool that is to have a third node does not decide by itself.
@@ -35,6 +39,7 @@ impl Planner<'_> {
         let settings = &self.facts.settings;
         match (settings.copies, settings.erasure_coding.scheme) {
             (0, Some(CodingChoice::Scheme(scheme))) => <(u8, u8)>::from(scheme).1 + 1,
+            (0, _) if self.has_two_rooms() => 4,
             (0, _) if self.fault_units() >= 3 => 3,
             (0, _) => DECIDE_LATER,
             (copies, _) => copies,
@@ -104,7 +109,8 @@ impl Planner<'_> {
         };
         for node in self.own_nodes() {
             for role in Role::SERVERS.into_iter().filter(|role| node.label(*role) == Some(Label::Yes)) {
-                let Some(server) = self.daemon(&node.name, role).filter(|server| server.is_connected) else { continue };
+                let is_ready = |server: &&Daemon| server.is_connected && self.has_its_zone(node, server);
+                let Some(server) = self.daemon(&node.name, role).filter(is_ready) else { continue };
                 match self.fault_set(node).filter(|wanted| server.fault_set.as_ref() != Some(wanted)) {
                     Some(wanted) if self.has_fault_set(system, &wanted) => {
                         self.command(AdminCommand::SetFaultSet {

@@ -252,6 +252,7 @@ pub struct Daemon {
     pub is_leader: bool,
     pub is_in_maintenance: bool,
     pub fault_set: Option<String>,
+    pub zone: Option<String>,
     pub devices: Vec<Device>,
     pub addresses: Vec<String>,
     pub has_mappings: bool,

@@ -10,7 +10,6 @@ use super::role::{Label, Role};
 
 /// When an unused token is replaced. The system accepts it for longer.
 const TOKEN_S: u64 = 600;
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The largest odd number that is not above `count`, and at least 1.
 pub(super) fn odd(count: usize) -> usize {
@@ -43,9 +42,7 @@ impl<'a> Planner<'a> {
         let deleted = self.facts.state.nodes.keys().filter(|name| self.node(name).is_none());
         let count = chosen.len() + deleted.filter(|name| self.any_daemon(name, Role::Manager).is_some()).count();
         let is_needed = count < odd(self.facts.settings.managers.min(count + others.len()));
-        let in_zone = |node: &&Node| {
-            chosen.iter().filter(|one| one.labels.get(ZONE_LABEL) == node.labels.get(ZONE_LABEL)).count()
-        };
+        let in_zone = |node: &&Node| chosen.iter().filter(|one| self.are_in_one_zone(one, node)).count();
         others.into_iter().filter(is_able).filter(|node| is_needed && !node.is_cordoned).min_by_key(in_zone)
     }
 

@@ -9,6 +9,7 @@
 //! | `creation` | creating or adopting the system, and its accounts |
 //! | `joining` | the roles of nodes, and the joining of their daemons |
 //! | `devices` | the pool, its fault sets and its devices |
+//! | `zones` | the zones that labels name |
 //! | `drains` | guards and budgets |
 //! | `upgrades` | replacing the daemons' pods |
 //! | `addresses` | pods that have started with what is no longer true |
@@ -44,6 +45,7 @@ mod surveys;
 pub mod task;
 pub mod uninstall;
 mod upgrades;
+mod zones;
 
 use facts::{Facts, PodKind};
 use plan::{Plan, Planner};
@@ -71,6 +73,7 @@ pub fn decide(facts: &Facts) -> Plan {
         planner.release_nodes(system);
         planner.remove_daemons(system);
         planner.join_daemons(system);
+        planner.provide_zones();
         planner.provide_devices(system);
         planner.provide_policies(system);
         planner.allow_backups();

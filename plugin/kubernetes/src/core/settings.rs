@@ -29,6 +29,7 @@ pub struct Settings {
     pub managers: usize,
     pub single_node: bool,
     pub fault_set_label: String,
+    pub zone_label: String,
     pub console_port: u16,
     pub drain: Drain,
     pub upgrade: Upgrade,

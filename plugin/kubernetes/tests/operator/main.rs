@@ -205,6 +205,27 @@ fn managers_go_to_labelled_nodes_first_and_then_to_other_zones() {
 }
 
 #[test]
+fn two_labelled_rooms_get_four_copies_and_a_node_without_the_label_adds_no_disks() {
+    let mut world = World::new(1, 6);
+    for (node, room) in [("node1", "a"), ("node2", "a"), ("node3", "b"), ("node4", "b")] {
+        world.label(node, "room", room);
+    }
+    world.label("node5", "ashlar.csi/server", "no");
+    world.facts.settings.zone_label = "room".to_owned();
+    world.settle();
+    assert_eq!(world.copies, Some(4));
+    let zones = |world: &World, role| Vec::from_iter(world.daemons(role).iter().filter_map(|one| one.zone.clone()));
+    assert_eq!(world.names(Role::Manager), ["node1", "node3", "node5"]);
+    assert_eq!((zones(&world, Role::Manager).len(), zones(&world, Role::Client).len()), (2, 4));
+    let is_used = |world: &World| world.daemons(Role::Server).iter().all(|server| !server.devices.is_empty());
+    assert!(!is_used(&world));
+    assert!(decide(&world.facts).notices.iter().any(|notice| notice.reason == "NoZone"));
+    world.label("node6", "room", "b");
+    world.settle();
+    assert!(is_used(&world) && zones(&world, Role::Server).len() == 5);
+}
+
+#[test]
 fn a_new_system_encrypts_its_traffic_unless_the_values_choose_another_transport() {
     for (values, expected) in [("{}", "tls"), (r#"{"transport": "crc"}"#, "crc")] {
         let mut world = World::new(1, 3);

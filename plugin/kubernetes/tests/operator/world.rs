@@ -14,6 +14,7 @@ use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::AdminCommand;
 use mdm_api::policy::PolicyChange;
 use mdm_api::share::ShareCommand;
+use mdm_api::zone::ZoneCommand;
 use random::Random;
 
 /// What a node keeps on its disk.
@@ -312,6 +313,9 @@ impl World {
                     Some(_) => None,
                 };
                 system.code_after_s = code_after_s.unwrap_or(system.code_after_s);
+            }
+            AdminCommand::Zone(ZoneCommand::Set { zone, hosts }) => {
+                hosts.iter().for_each(|id| self.daemon(&id.0).expect("a daemon").zone = Some(zone.clone()));
             }
             AdminCommand::AddFaultSet { name, .. } => assert!(system.fault_sets.insert(name)),
             AdminCommand::SetFaultSet { sds, fault_set } => {
