@@ -19,6 +19,12 @@ fn two_servers_and_a_tie_breaker_survive_every_fault_on_every_host() {
 }
 
 #[test]
+#[ignore = "long: seven hosts"]
+fn the_guide_for_two_rooms_leads_to_a_system_that_outlives_either() {
+    run("tests/installer/rooms", &[]);
+}
+
+#[test]
 #[ignore = "long: four hosts with Docker"]
 fn a_stack_keeps_its_rows_through_restarts_a_lost_host_and_an_upgrade() {
     run("tests/installer/swarm", &[]);

@@ -17,12 +17,14 @@ pub struct Copies {
     chosen: Option<u8>,
     /// Its hosts and fault sets in the table.
     fault_units: usize,
+    /// It lies in two zones, and each can hold two copies.
+    has_two_rooms: bool,
 }
 
 impl Copies {
-    /// Three are set at once, so that a volume which is created during the installation cannot settle for two.
+    /// They are set at once, so that a volume which is created during the installation cannot settle for two.
     fn fixed(self) -> Option<u8> {
-        self.chosen.or((self.fault_units >= 3).then_some(3))
+        self.chosen.or(self.has_two_rooms.then_some(4)).or((self.fault_units >= 3).then_some(3))
     }
 
     /// For `scli storage-pool add`. Without it, the pool decides at its first volume, by when it may have a third server.
@@ -37,9 +39,9 @@ pub fn chosen<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Result<BTreeMap<
     for (row, server) in nodes.into_iter().filter_map(|node| Some((node.row, node.server.as_ref()?))) {
         let parity = server.coding.as_deref().and_then(|coding| coding.split_once('+')?.1.parse::<u8>().ok());
         for copies in server.copies.into_iter().chain(parity.map(|parity| parity + 1)) {
-            if all.insert([&*server.domain, &*server.pool], copies).is_some_and(|other| other != copies) {
+            if let Some(other) = all.insert([&*server.domain, &*server.pool], copies).filter(|other| *other != copies) {
                 return Err(format!(
-                    "row {row}: the table gives {} both 2 and 3 copies. A scheme that ends in +1 has 2, and one in +2 has 3",
+                    "row {row}: the table gives {} both {other} and {copies} copies. A scheme that ends in +1 has 2, and one in +2 has 3",
                     server.pool
                 ));
             }
@@ -52,12 +54,17 @@ pub fn chosen<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Result<BTreeMap<
 pub fn of_pools(hosts: &[Host]) -> anyhow::Result<BTreeMap<Pool<'_>, Copies>> {
     let nodes = || hosts.iter().map(|host| &host.node);
     let chosen = chosen(nodes()).map_err(anyhow::Error::msg)?;
-    let mut units: BTreeMap<Pool<'_>, BTreeSet<_>> = BTreeMap::new();
+    let mut units: BTreeMap<Pool<'_>, BTreeMap<_, BTreeSet<_>>> = BTreeMap::new();
     for (node, server) in nodes().filter_map(|node| Some((node, node.server.as_ref()?))) {
-        units.entry([&server.domain, &server.pool]).or_default().insert(server.fault_set.as_ref().ok_or(&node.address));
+        let zones = units.entry([&server.domain, &server.pool]).or_default();
+        zones.entry(&node.zone).or_default().insert(server.fault_set.as_ref().ok_or(&node.address));
     }
-    let copies = |pool, fault_units| (pool, Copies { chosen: chosen.get(&pool).copied(), fault_units });
-    Ok(units.into_iter().map(|(pool, units)| copies(pool, units.len())).collect())
+    let copies = |(pool, zones): (_, BTreeMap<_, BTreeSet<_>>)| {
+        let fault_units = zones.values().map(BTreeSet::len).sum();
+        let has_two_rooms = zones.len() == 2 && zones.values().all(|units| units.len() >= 2);
+        (pool, Copies { chosen: chosen.get(&pool).copied(), fault_units, has_two_rooms })
+    };
+    Ok(units.into_iter().map(copies).collect())
 }
 
 /// The plan's lines for each pool. `known`: the pools that the system has.
@@ -84,6 +91,9 @@ pub fn planned(hosts: &[Host], known: &[Value]) -> anyhow::Result<Vec<String>> {
                 None => " Three copies avoid that.".to_owned(),
             };
         }
+        if wanted.has_two_rooms && copies < 4 {
+            line += " One zone will hold a single copy of some data. Four copies avoid that.";
+        }
         if known.is_some() && wanted.chosen.is_some_and(|chosen| u64::from(chosen) != copies) {
             line += " The table does not change the copies of an existing pool.";
         }
@@ -101,8 +111,12 @@ pub fn planned(hosts: &[Host], known: &[Value]) -> anyhow::Result<Vec<String>> {
 fn check(name: &str, copies: u64, wanted: Copies, is_auto: bool) -> anyhow::Result<()> {
     let units = wanted.fault_units;
     anyhow::ensure!(
-        copies < 3 || units >= 3,
-        "nothing was done: 3 copies need 3 hosts or fault sets, but storage pool {name} has {units}"
+        copies < 3 || units as u64 >= copies,
+        "nothing was done: {copies} copies need {copies} hosts or fault sets, but storage pool {name} has {units}"
+    );
+    anyhow::ensure!(
+        !is_auto || copies < 4,
+        "nothing was done: erasure coding needs 2 or 3 copies, but storage pool {name} has 4"
     );
     anyhow::ensure!(
         !is_auto || copies < 3 || units >= 5,
@@ -118,11 +132,11 @@ mod tests {
 
     use super::*;
 
-    /// Each row has a fault set, copies and a scheme.
+    /// Each row has a fault set, copies, a scheme and a zone.
     fn hosts(rows: &[&str]) -> Result<Vec<Host>, Vec<String>> {
         let row = |(at, row)| format!("10.0.0.{at},{},yes,/dev/sdb,{row}\n", if at == 1 { "yes" } else { "" });
         let rows: String = (1..).zip(rows).map(row).collect();
-        let plan = plan::read(format!("IPs,MDM,SDS,Devices,Fault Set,Copies,Erasure Coding\n{rows}").as_bytes())?;
+        let plan = plan::read(format!("IPs,MDM,SDS,Devices,Fault Set,Copies,Erasure Coding,Zone\n{rows}").as_bytes())?;
         Ok(plan.nodes.into_iter().map(|node| Host { node, facts: Default::default() }).collect())
     }
 
@@ -134,6 +148,9 @@ mod tests {
             (&["a", "a", "b", "b"], "", true),
             (&["", ",2", ""], " --copies 2", true),
             (&["", "", "", ",,2+1"], " --copies 2", true),
+            (&[",,,a", ",,,a", ",,,b", ",,,b"], " --copies 4", false),
+            (&[",,,a", ",,,a", ",,,a", ",,,b"], " --copies 3", false),
+            (&[",,,a", ",,,a", ",,,b", ",,,b", ",,,c", ",,,c"], " --copies 3", false),
         ] {
             let hosts = hosts(rows).unwrap();
             assert_eq!(of_pools(&hosts).unwrap()[&["domain1", "pool1"]].option(), option, "{rows:?}");
@@ -153,10 +170,10 @@ mod tests {
 
     #[test]
     fn copies_that_cannot_be_had_are_refused_before_anything_is_done() {
-        for rows in [&[",4"][..], &[",2", ",3"], &[",3,4+1"]] {
+        for rows in [&[",5"][..], &[",2", ",3"], &[",3,4+1"]] {
             assert!(hosts(rows).is_err(), "{rows:?}");
         }
-        for rows in [&[",3", ""][..], &[",,auto", "", "", ""]] {
+        for rows in [&[",3", ""][..], &[",4", "", ""], &[",4,auto", "", "", "", ""], &[",,auto", "", "", ""]] {
             assert!(planned(&hosts(rows).unwrap(), &[]).is_err(), "{rows:?}");
         }
         assert!(planned(&hosts(&[",2,auto", "", "", ""]).unwrap(), &[]).is_ok());

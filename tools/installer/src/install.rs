@@ -169,6 +169,7 @@ impl Install<'_> {
         self.join_managers()?;
         let servers = self.add_servers()?;
         self.join_others(&servers)?;
+        self.set_zones()?;
         self.add_devices(&servers)?;
         self.join_targets()?;
         self.join_replicators()?;

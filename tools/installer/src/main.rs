@@ -27,6 +27,7 @@ mod survey;
 mod table;
 mod targets;
 mod transport;
+mod zones;
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
@@ -49,7 +50,7 @@ use ssh::Ssh;
 #[command(name = "ashlar-install", version, max_term_width = 100)]
 struct Arguments {
     /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Is Docker,
-    /// Is Proxmox, Is Replicator, Protection Domain, Fault Set, Storage Pool, Copies, Erasure Coding.
+    /// Is Proxmox, Is Replicator, Protection Domain, Zone, Fault Set, Storage Pool, Copies, Erasure Coding.
     #[arg(required_unless_present_any = ["browser", "man", "proxmox"])]
     plan: Option<PathBuf>,
     /// Install on the Proxmox VE cluster of this node, and add the storage. Without a table, propose one.
@@ -225,8 +226,8 @@ fn support(arguments: &Arguments, ssh: &Ssh, hosts: &[Host]) -> anyhow::Result<(
     install.uninstall()
 }
 
-/// Says which servers have several processes, how many copies the pools keep, and which disks will be formatted. Gives the question to
-/// ask before.
+/// Says which servers have several processes, what the zones are, how many copies the pools keep, and which disks will be formatted.
+/// Gives the question to ask before.
 fn say_disks(install: &Install<'_>) -> anyhow::Result<&'static str> {
     let known = match install.first()?.facts.is_manager {
         true => install
@@ -242,6 +243,7 @@ fn say_disks(install: &Install<'_>) -> anyhow::Result<&'static str> {
         }
     };
     install.hosts.iter().filter_map(|host| servers::planned(host, &servers)).for_each(|line| println!("{line}"));
+    zones::planned(install.hosts).iter().for_each(|line| println!("{line}"));
     copies::planned(install.hosts, &pools)?.iter().for_each(|line| println!("{line}"));
     for disks in disks::list(install.hosts, &known, Disk::GivenUp) {
         println!(

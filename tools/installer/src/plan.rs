@@ -38,6 +38,7 @@ enum Column {
     Devices,
     Count,
     Domain,
+    Zone,
     FaultSet,
     Pool,
     Copies,
@@ -50,7 +51,7 @@ enum Column {
 }
 
 /// What columns are called, without blanks, signs and capitals.
-const COLUMNS: [(&str, Column); 37] = [
+const COLUMNS: [(&str, Column); 40] = [
     ("ips", Column::Address),
     ("ip", Column::Address),
     ("address", Column::Address),
@@ -71,6 +72,9 @@ const COLUMNS: [(&str, Column); 37] = [
     ("devices", Column::Devices),
     ("sdscount", Column::Count),
     ("protectiondomain", Column::Domain),
+    ("zone", Column::Zone),
+    ("room", Column::Zone),
+    ("site", Column::Zone),
     ("faultset", Column::FaultSet),
     ("storagepool", Column::Pool),
     ("storagepoollist", Column::Pool),
@@ -130,6 +134,8 @@ pub struct Node {
     pub password: Option<String>,
     /// What it is to be called; else its host name.
     pub name: Option<String>,
+    /// The room or site with which it can fail.
+    pub zone: Option<String>,
     /// Whether it is a metadata manager.
     pub manager: Option<Manager>,
     /// Whether it gives disks.
@@ -227,6 +233,7 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
     wrong.extend(beyond_limits(&nodes));
     wrong.extend(codings(&nodes).err());
     wrong.extend(crate::copies::chosen(&nodes).err());
+    wrong.extend(crate::zones::check(&nodes).err());
     let managers = nodes.iter().filter(|node| node.manager.is_some()).count();
     if wrong.is_empty() && ![1, 3, 5].contains(&managers) {
         wrong.push(format!("{managers} hosts are metadata managers: a system needs 1, 3 or 5"));
@@ -383,8 +390,8 @@ fn node(row: &Row<'_>, columns: &[Option<Column>], notes: &mut Vec<String>) -> R
     }
     let copies = match text(Column::Copies).map(|text| (text.parse(), text)) {
         None => None,
-        Some((Ok(copies @ 2..=3), _)) => Some(copies),
-        Some((_, text)) => return Err(format!("Copies is '{text}': use 2 or 3")),
+        Some((Ok(copies @ 2..=4), _)) => Some(copies),
+        Some((_, text)) => return Err(format!("Copies is '{text}': use 2, 3 or 4")),
     };
     if copies.is_some() && !is_server {
         notes.push("ignoring Copies: the host is no data server".to_owned());
@@ -401,12 +408,13 @@ fn node(row: &Row<'_>, columns: &[Option<Column>], notes: &mut Vec<String>) -> R
     };
     let own_name = name(Column::Name, "")?;
     let password = all(Column::Password).next().map(|(at, _)| row.password(at)).transpose()?;
-    Ok(Node {
+    let mut node = Node {
         row: row.number,
         address,
         user: account(text(Column::User))?,
         password,
         name: (!own_name.is_empty()).then_some(own_name),
+        zone: Some(name(Column::Zone, "")?).filter(|zone| !zone.is_empty()),
         manager,
         server: is_server.then_some(server),
         is_client: is_yes(&text(Column::Client).unwrap_or_default())?,
@@ -414,7 +422,11 @@ fn node(row: &Row<'_>, columns: &[Option<Column>], notes: &mut Vec<String>) -> R
         is_docker: is_yes(&text(Column::Docker).unwrap_or_default())?,
         is_replicator: is_yes(&text(Column::Replicator).unwrap_or_default())?,
         is_proxmox: is_yes(&text(Column::Proxmox).unwrap_or_default())?,
-    })
+    };
+    if node.manager.is_none() && !is_server && !node.has_client() && node.zone.take().is_some() {
+        notes.push("ignoring Zone: the host has no metadata manager, data server or data client".to_owned());
+    }
+    Ok(node)
 }
 
 /// True if a table can name this disk. The signs are those that udev leaves as they are, in names below /dev/disk.

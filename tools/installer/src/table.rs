@@ -3,10 +3,11 @@
 use crate::plan::{DOMAIN_DEFAULT, Manager, Node, POOL_DEFAULT, Server};
 
 /// A column's title, whether it is shown even if it is empty, and its value.
-const COLUMNS: [(&str, bool, fn(&Node) -> String); 17] = [
+const COLUMNS: [(&str, bool, fn(&Node) -> String); 18] = [
     ("IPs", true, |node| node.address.clone()),
     ("Name", true, |node| node.name.clone().unwrap_or_default()),
     ("Username", false, |node| unless(&node.user, "root")),
+    ("Zone", false, |node| node.zone.clone().unwrap_or_default()),
     ("Is MDM/TB", true, |node| match node.manager {
         Some(Manager::TieBreaker) => "TB".to_owned(),
         manager => yes(manager.is_some()),
@@ -56,8 +57,8 @@ mod tests {
 
     #[test]
     fn a_written_table_reads_the_same_without_its_passwords() {
-        let table = "IPs,Name,Username,Password,MDM,SDS,Devices,SDS Count,Protection Domain,Fault Set,Pool,SDC,SDT,Docker,Replicator,Proxmox,Erasure Coding,Copies
-            fd00::1,a,\"b,c\",secret,yes,yes,/dev/b /dev/c,2,d,rack,fast,yes,yes,yes,yes,yes,auto,2
+        let table = "IPs,Name,Username,Password,MDM,SDS,Devices,SDS Count,Protection Domain,Fault Set,Pool,SDC,SDT,Docker,Replicator,Proxmox,Erasure Coding,Copies,Zone
+            fd00::1,a,\"b,c\",secret,yes,yes,/dev/b /dev/c,2,d,rack,fast,yes,yes,yes,yes,yes,auto,2,room-a
             10.0.0.2,,,,TB,,,,,,,,,,,
             10.0.0.3,c,,,yes,yes,/dev/b,,,,,,,,,yes\n"
             .replace("\n            ", "\n");

@@ -116,6 +116,7 @@ fn row(member: &Member) -> anyhow::Result<Node> {
         user: "root".to_owned(),
         password: None,
         name: Some(host_name::shortened(&member.name)),
+        zone: None,
         manager: None,
         server: None,
         is_client: false,
