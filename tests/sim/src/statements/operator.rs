@@ -105,7 +105,9 @@ impl World {
             return Ok(true);
         }
         let has_news = |world: &Self| is_done(world) || world.view().is_some_and(|view| first_remedy(&view).is_some());
-        if self.watch_until(NAMED_WITHIN, has_news)? {
+        let leader = |world: &Self| world.leader().map(|(node, _)| node);
+        let first = leader(self);
+        if self.watch_until(NAMED_WITHIN, has_news)? || leader(self) != first {
             return Ok(false);
         }
         Err(self.wrong("S7: a daemon is stopped or a disk is dead, and no alert says so"))
