@@ -45,6 +45,9 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// The title of a new risk that a "yes" brings.
+    pub const RISK: &str = "Risk";
+
     /// One thing to know.
     pub fn new(title: &str, text: impl Into<String>) -> Self {
         Self { title: title.to_owned(), text: text.into() }

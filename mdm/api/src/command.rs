@@ -798,6 +798,16 @@ pub enum Query {
     Catalogue(CataloguePage),
     /// Which backups do the named stores have?
     Backups,
+    /// Would these commands be carried out, one after the other? Answered with `Noted`, or with the first refusal.
+    Trial(Vec<AdminCommand>),
+}
+
+/// The most commands of a [`Query::Trial`].
+pub const TRIED_MAX: usize = 200;
+
+impl Query {
+    /// Asks for the system without its volumes and their figures. A leader of release 0.5.0 answers with them.
+    pub const WITHOUT_VOLUMES: Self = Self::SystemSince(Revision(u64::MAX));
 }
 
 /// An answer to a question.
@@ -956,6 +966,17 @@ impl SystemView {
         volume.first_group.map(|_| found.map_or(Locality::unused(volume.vtree), |at| all[at]))
     }
 
+    /// What a volume takes.
+    pub fn use_of(&self, volume: VolumeId) -> VolumeUse {
+        let found = self.volume_use.binary_search_by_key(&volume, |own| own.volume);
+        found.map_or(VolumeUse { volume, ..VolumeUse::default() }, |at| self.volume_use[at])
+    }
+
+    /// The volume or snapshot with this id.
+    pub fn volume(&self, id: VolumeId) -> Option<&Volume> {
+        self.volumes.binary_search_by_key(&id, |volume| volume.id).ok().map(|at| &self.volumes[at])
+    }
+
     /// The version that a daemon runs, if it is known.
     pub fn version_of(&self, daemon: PeerRole) -> Option<&str> {
         let at = self.versions.binary_search_by_key(&daemon, |known| known.daemon).ok()?;
@@ -987,6 +1008,16 @@ pub struct VolumeUse {
     /// What all of them take together.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tree_bytes: u64,
+    /// The part of the shared bytes that it has overwritten since. `None` for a snapshot, and until the servers have measured it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overwritten_bytes: Option<u64>,
+}
+
+impl VolumeUse {
+    /// The data that a volume of this size shows. Without a measurement, it is an upper limit.
+    pub fn data_bytes(&self, size_bytes: u64) -> u64 {
+        (self.own_bytes + self.shared_bytes.saturating_sub(self.overwritten_bytes.unwrap_or(0))).min(size_bytes)
+    }
 }
 
 fn is_zero(bytes: &u64) -> bool {

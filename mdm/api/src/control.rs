@@ -277,6 +277,15 @@ pub enum JoinRole {
     Replicator { guid: crate::ids::Guid, name: Option<String> },
 }
 
+/// Somebody who has logged in.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    /// As the audit list has it.
+    pub name: String,
+    /// `None` for a person whom the directory knows.
+    pub id: Option<crate::ids::UserId>,
+}
+
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs)]
@@ -285,6 +294,9 @@ pub enum Response {
         token: String,
         role: UserRole,
         system: SystemId,
+        /// Whose session it is, in the answer to `Resume`. Releases before 0.6.0 do not say it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        account: Option<Account>,
     },
     Command(CommandAnswer),
     Query(QueryAnswer),

@@ -112,6 +112,9 @@ pub struct CommandError {
     pub message: String,
     /// What to do about it; may be empty.
     pub remedy: String,
+    /// The command was accepted, and goes on by itself. Only the wait for its end has timed out.
+    #[serde(default, skip_serializing_if = "crate::capacity::is_default")]
+    pub is_under_way: bool,
 }
 
 impl CommandError {
@@ -126,6 +129,6 @@ impl CommandError {
 
     /// A refusal with its remedy.
     pub fn new(code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: remedy.into() }
+        Self { code, message: message.into(), remedy: remedy.into(), is_under_way: false }
     }
 }

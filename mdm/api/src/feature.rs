@@ -91,6 +91,10 @@ pub enum Feature {
     BatchedChanges,
     /// Daemons have named zones, over which pools spread their copies. A pool can have four copies.
     Zones,
+    /// A backup policy can get another store.
+    PolicyStores,
+    /// The leader tries commands without carrying them out.
+    Trials,
 }
 
 impl Feature {
@@ -135,7 +139,7 @@ impl Feature {
             ExpiringDockerTokens => (34, [0, 6]),
             BackupSets => (35, [0, 6]),
             LocalVolumes | BatchedChanges => (36, [0, 6]),
-            Zones => (37, [0, 6]),
+            Zones | PolicyStores | Trials => (37, [0, 6]),
         }
     }
 

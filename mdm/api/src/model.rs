@@ -635,6 +635,14 @@ impl Volume {
         self.is_thick && !self.removing
     }
 
+    /// True if it has this label: `KEY=VALUE`, or `KEY` with any value.
+    pub fn has_label(&self, selector: &str) -> bool {
+        match selector.split_once('=') {
+            Some((key, value)) => self.labels.get(key).is_some_and(|own| own == value),
+            None => self.labels.contains_key(selector),
+        }
+    }
+
     /// True if nobody may write to it.
     pub fn is_read_only(&self) -> bool {
         self.is_limited || self.origin.is_some_and(|origin| origin.is_read_only)

@@ -92,6 +92,9 @@ pub struct PolicyUpdate {
     /// Counts only if `verifies` is set.
     #[serde(skip_serializing_if = "is_default")]
     pub skips_verification: bool,
+    /// Only for a policy that has a store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
 }
 
 impl PolicyUpdate {
@@ -115,6 +118,7 @@ impl PolicyUpdate {
         if !self.keep.is_empty() {
             settings.keep.clone_from(&self.keep);
         }
+        settings.store = self.store.clone().or(settings.store.take());
         if let Some(label) = &self.label {
             settings.label = Some(label.clone()).filter(|label| !label.is_empty());
         }
@@ -184,11 +188,8 @@ pub struct Policy {
 impl Policy {
     /// True if its runs include the volume. Snapshots inherit labels, so labels select none of them.
     pub fn covers(&self, volume: &Volume) -> bool {
-        let has = |selector: &String| match selector.split_once('=') {
-            Some((key, value)) => volume.labels.get(key).is_some_and(|own| own == value),
-            None => volume.labels.contains_key(selector),
-        };
-        let is_selected = || self.settings.label.as_ref().is_some_and(has) || self.is_named_by(volume);
+        let is_selected =
+            || self.settings.label.as_ref().is_some_and(|own| volume.has_label(own)) || self.is_named_by(volume);
         !volume.is_removed()
             && volume.job.is_none()
             && !volume.is_replica(Part::Landing)

@@ -176,6 +176,7 @@ impl Request {
                 | Query::Scope
                 | Query::Protection
                 | Query::Backups
+                | Query::Trial(_)
                 | Query::RoleChange(..),
             ) => Some(Monitor),
             Self::Query(Query::Shares(_) | Query::BackupStore(..)) => None,

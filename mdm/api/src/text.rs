@@ -50,6 +50,12 @@ pub fn span(seconds: u64) -> String {
     unit.map_or_else(|| format!("{seconds} s"), |(name, length)| format!("{} {name}", seconds / length))
 }
 
+/// The key of a named store's table in `sdc.toml`.
+pub fn store_table(name: &str) -> String {
+    let is_bare = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    if is_bare { format!("[backup_stores.{name}]") } else { format!("[backup_stores.{name:?}]") }
+}
+
 /// Microseconds for people: `1.25 ms`, or `125 ms`.
 pub fn milliseconds(us: u64) -> String {
     if us < 10_000 { format!("{}.{:02} ms", us / 1000, us / 10 % 100) } else { format!("{} ms", us / 1000) }

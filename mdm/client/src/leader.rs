@@ -544,7 +544,7 @@ mod tests {
     async fn the_newest_token_of_a_session_is_the_one_to_go_on_with() {
         let (mut task, _jobs) = task(Members::default());
         let (system, role) = (mdm_api::ids::SystemId(1), mdm_api::model::UserRole::Monitor);
-        let renewed = Response::LoggedIn { token: "newer".to_owned(), role, system };
+        let renewed = Response::LoggedIn { token: "newer".to_owned(), role, system, account: None };
         let message = ControlMessage::Response { id: 0, result: Ok(Box::new(renewed)) };
         task.take(Some(Ok(Some(message))), &mut BTreeMap::new(), &mut Vec::new()).unwrap();
         assert_eq!(task.token.borrow().as_deref(), Some("newer"));

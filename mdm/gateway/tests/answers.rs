@@ -412,7 +412,13 @@ fn clients_that_halve_raw_figures_see_the_true_capacity_of_three_copies() {
 fn serial_numbers_used_addresses_and_concurrent_copies_are_those_of_the_system() {
     let mut view = view();
     view.devices[0].disk = Some(DiskLabel::new("PM9A3", "S64", ""));
-    view.volume_use = vec![VolumeUse { volume: MAPPED, own_bytes: 1 << 20, shared_bytes: 0, tree_bytes: 3 << 20 }];
+    view.volume_use = vec![VolumeUse {
+        volume: MAPPED,
+        own_bytes: 1 << 20,
+        shared_bytes: 0,
+        tree_bytes: 3 << 20,
+        overwritten_bytes: None,
+    }];
     view.storage_pools[0].pool.speed = RebuildSpeed::Fast;
     let get = |path: &str| {
         let route = Route::of(Method::Get, &format!("/api/instances/{path}")).unwrap();

@@ -178,7 +178,7 @@ impl Deferred {
     ) {
         self.waiting.retain(|waiting| {
             let decided = decide(state, observed, waiting, wall_s)
-                .or_else(|| (now >= waiting.deadline).then(|| time_out(state, observed, waiting)));
+                .or_else(|| (now >= waiting.deadline).then(|| time_out(state, observed, waiting).map_err(under_way)));
             match decided {
                 None => true,
                 Some(result) => {
@@ -365,7 +365,7 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
         )),
         Until::Unmapped { volume, sdcs, .. } if is_leaving_share(state, *volume, sdcs) => Err(CommandError::new(
             ErrorCode::NotFenced,
-            "Not complete: the owner of the share may still carry out requests of this host",
+            "Started, but the owner of the share may still carry out requests of this host",
             "resolve the alerts of `scli status`, then repeat the command",
         )),
         Until::Unmapped { volume, fence_revision, .. } => Err(not_fenced(state, observed, *volume, *fence_revision)),
@@ -378,6 +378,10 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
             Err(not_fenced(state, observed, *volume, fence))
         }
     }
+}
+
+fn under_way(error: CommandError) -> CommandError {
+    CommandError { is_under_way: true, ..error }
 }
 
 fn snapshot_abandoned() -> CommandError {
@@ -397,7 +401,7 @@ fn not_fenced(state: &State, observed: &Observed, volume: VolumeId, fence: Revis
     let whom = if servers.is_empty() { "the leader to record it".to_owned() } else { servers.join(", ") };
     CommandError::new(
         ErrorCode::NotFenced,
-        format!("Not complete: waiting for {whom}{more} to block old writes ({} placement groups)", waiting.pgs),
-        "start these servers, then repeat the command. If they are running, see `scli status`",
+        format!("Started, waiting for {whom}{more} to block old writes ({} placement groups)", waiting.pgs),
+        "it goes on by itself when these servers run. If they do, see `scli status`",
     )
 }

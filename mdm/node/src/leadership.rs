@@ -275,11 +275,11 @@ impl Node {
 
     /// Everything, as this leader sees it.
     pub fn system_view(&self, now: Nanos) -> Result<SystemView, CommandError> {
-        self.view_with(now, self.state.volumes().values().cloned().collect())
+        self.view_with(now, Some(self.state.volumes().values().cloned().collect()))
     }
 
     /// The same with only these volumes.
-    pub(crate) fn view_with(&self, now: Nanos, volumes: Vec<Volume>) -> Result<SystemView, CommandError> {
+    pub(crate) fn view_with(&self, now: Nanos, volumes: Option<Vec<Volume>>) -> Result<SystemView, CommandError> {
         let recent = self.leadership.as_ref().and_then(|own| own.alert_watch.recent(now));
         let view = self.with_view(now, |seen| view::assessed_view(&self.state, seen, volumes, recent));
         let none = || CommandError::new(ErrorCode::Unavailable, "There is no system yet", "try again in a moment");

@@ -93,7 +93,7 @@ impl Node {
             self.listings.list = VolumeList::default();
         } else {
             let Some(volumes) = self.listings.list.advance(&self.state) else { return };
-            let answer = self.view_for(now, key, volumes).map(Box::new).map(|view| match query {
+            let answer = self.view_for(now, key, Some(volumes)).map(Box::new).map(|view| match query {
                 ListQuery::System => QueryAnswer::System(view),
                 ListQuery::SystemSince => QueryAnswer::SystemSince { view, from: Revision(0), removed: Vec::new() },
             });

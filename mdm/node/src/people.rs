@@ -1,7 +1,7 @@
 //! Logins of people, and the sessions that they go on with.
 
 use mdm_api::command::AdminCommand;
-use mdm_api::control::{PeerRole, Request, Response};
+use mdm_api::control::{Account, PeerRole, Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::UserId;
 use mdm_api::password;
@@ -157,7 +157,7 @@ impl Node {
             connection.session = Some(session);
         }
         self.notify(clock, key, account.as_deref(), LOGIN, None, out);
-        self.answer_ok(key, Response::LoggedIn { token, role, system: self.system }, out);
+        self.answer_ok(key, Response::LoggedIn { token, role, system: self.system, account: None }, out);
     }
 
     /// At the leader: a request shows that an account on probation is in use. But a host that joins begins with a new password,
@@ -213,10 +213,12 @@ impl Node {
         };
         let token = session.renew(&self.state, clock.wall_s).unwrap_or(token);
         self.keep_task(clock, &session, out);
+        let id = if let Who::Account(user) = session.who { Some(user) } else { None };
+        let account = session.name(&self.state).map(|name| Account { name, id });
         if let Some(connection) = self.connections.get_mut(key.connection) {
             connection.session = Some(session);
         }
-        self.answer_ok(key, Response::LoggedIn { token, role, system: self.system }, out);
+        self.answer_ok(key, Response::LoggedIn { token, role, system: self.system, account }, out);
     }
 }
 

@@ -4,7 +4,7 @@
 //! leader's business, and only once it knows that its state is current; others name the leader.
 
 use mdm_api::catalogue::CataloguePage;
-use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef, Query, QueryAnswer};
+use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef, Query, QueryAnswer, TRIED_MAX};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
@@ -110,6 +110,15 @@ impl Node {
                     person(UserRole::SuperUser)?;
                 }
                 self.demand_managed(connection, wall_s, command)
+            }
+            Request::Query(Query::Trial(commands)) => {
+                person(UserRole::Monitor)?;
+                if commands.len() > TRIED_MAX {
+                    let text = format!("At most {TRIED_MAX} commands can be tried together");
+                    return Err(CommandError::new(ErrorCode::TooMany, text, "choose fewer objects"));
+                }
+                let as_request = |command: &AdminCommand| Request::Admin { request_id: 1, command: command.clone() };
+                commands.iter().try_for_each(|command| self.may_ask(connection, wall_s, &as_request(command)))
             }
             Request::Query(Query::Shares(_) | Query::BackupStore(..)) => match connection.peer {
                 PeerRole::Sdc(_) => Ok(()),
@@ -222,14 +231,8 @@ impl Node {
             Request::CertificateHeld => self.certificate_held(clock, key, peer, out),
             Request::RenewCertificate { csr_pem } => self.renew_certificate(clock, key, peer, csr_pem),
             Request::Admin { request_id, command } => {
-                let circumstances = admit::Circumstances {
-                    saved_bytes: self.state_bytes(clock.now),
-                    request_id,
-                    project: self.scope(key),
-                    now: clock.now,
-                    now_s: clock.wall_s,
-                    common_rules: self.rules.common(&self.state, self.id).0,
-                };
+                self.measure_state(clock.now);
+                let circumstances = self.circumstances(clock, key, request_id);
                 match admit::admit(&self.state, self, circumstances, command.clone()) {
                     Ok(command) => {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
@@ -413,12 +416,22 @@ impl Node {
         }
     }
 
-    /// The approximate size of the state. While it is over the limit it is measured again, since much may have been removed.
-    fn state_bytes(&mut self, now: Nanos) -> usize {
+    fn circumstances(&self, clock: Clock, key: RequestKey, request_id: u128) -> admit::Circumstances<'_> {
+        admit::Circumstances {
+            saved_bytes: self.saved_bytes,
+            request_id,
+            project: self.scope(key),
+            now: clock.now,
+            now_s: clock.wall_s,
+            common_rules: self.rules.common(&self.state, self.id).0,
+        }
+    }
+
+    /// While the state is over its limit it is measured again, since much may have been removed.
+    fn measure_state(&mut self, now: Nanos) {
         if self.saved_bytes >= STATE_BYTES_FULL && now.ms_since(self.measured_at) >= MEASURE_PAUSE_MS {
             (self.saved_bytes, self.measured_at) = (self.state.to_bytes().len(), now);
         }
-        self.saved_bytes
     }
 
     /// Proposes a command to the group, if all of its members can read it.
@@ -468,6 +481,14 @@ impl Node {
                 }
                 let answer = match query {
                     Query::System => return self.list_volumes(clock.now, key, ListQuery::System, out),
+                    _ if query == Query::WITHOUT_VOLUMES => {
+                        self.view_for(clock.now, key, None).map(|view| QueryAnswer::System(Box::new(view)))
+                    }
+                    Query::Trial(commands) => {
+                        let circumstances = self.circumstances(clock, key, 0);
+                        let tried = admit::try_all(&self.state, self, circumstances, commands);
+                        return self.answer(key, tried.map(|()| Box::new(Response::Noted)), out);
+                    }
                     Query::SystemSince(from) => {
                         let since = match scope {
                             Some(project) => projects::volumes_since(&self.state, project, from),
@@ -476,7 +497,7 @@ impl Node {
                         let Some((changed, removed)) = since else {
                             return self.list_volumes(clock.now, key, ListQuery::SystemSince, out);
                         };
-                        let view = self.view_for(clock.now, key, changed);
+                        let view = self.view_for(clock.now, key, Some(changed));
                         view.map(|view| QueryAnswer::SystemSince { view: Box::new(view), from, removed })
                     }
                     Query::Cluster => Ok(QueryAnswer::Cluster(self.cluster_view(clock.now))),

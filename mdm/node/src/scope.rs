@@ -39,7 +39,7 @@ impl Node {
         &self,
         now: Nanos,
         key: RequestKey,
-        volumes: Vec<Volume>,
+        volumes: Option<Vec<Volume>>,
     ) -> Result<SystemView, CommandError> {
         let view = self.view_with(now, volumes)?;
         Ok(match self.scope(key) {

@@ -35,7 +35,7 @@ impl Node {
     pub(crate) fn task_begun(&self, clock: Clock, key: RequestKey, session: &Session, out: &mut Vec<Action>) {
         match (session.token(&self.state), session.role(&self.state, clock.wall_s)) {
             (Some(token), Some(role)) => {
-                self.answer_ok(key, Response::LoggedIn { token, role, system: self.system }, out);
+                self.answer_ok(key, Response::LoggedIn { token, role, system: self.system, account: None }, out);
             }
             _ => self.answer(key, Err(invalid_session()), out),
         }

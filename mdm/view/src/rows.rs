@@ -30,6 +30,7 @@ use crate::file_systems::FileSystems;
 use crate::hosts::hosts;
 use crate::jobs::policies_of;
 use crate::replication::group_of;
+use crate::space::Space;
 
 /// An object's fields, in the order of the table's columns.
 #[derive(Clone, Debug)]
@@ -39,6 +40,11 @@ impl Row {
     /// A field as text.
     pub fn text(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| *name == key).and_then(|(_, value)| value.as_str())
+    }
+
+    /// A field; null if it has none with this key.
+    pub fn field(&self, key: &str) -> &Value {
+        self.0.iter().find(|(own, _)| *own == key).map_or(&Value::Null, |(_, value)| value)
     }
 
     /// As JSON.
@@ -66,6 +72,11 @@ pub(crate) fn rates(IoRate { reads, writes }: IoRate) -> [(&'static str, Value);
         ("write_iops", json!(writes.requests / RATE_S)),
         ("write_bytes_per_s", json!(writes.bytes / RATE_S)),
     ]
+}
+
+/// False if the rows of a noun need no view with volumes.
+pub fn needs_volumes(noun: &str) -> bool {
+    !["mdm", "protection-domain", "fault-set", "zone", "storage-pool", "sds", "host", "device", "sdc"].contains(&noun)
 }
 
 /// All objects of a noun.
@@ -508,18 +519,21 @@ fn grouped<'a, T, K: Ord>(things: impl IntoIterator<Item = &'a T>, key: impl Fn(
 
 fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
     // There may be thousands of each.
-    let names: BTreeMap<_, _> = view.volumes.iter().map(|volume| (volume.id, &volume.name)).collect();
+    let trashed: BTreeMap<_, _> = view.trash().iter().map(|own| (own.id, &own.name)).collect();
     let clients: BTreeMap<_, _> = view.sdcs.iter().map(|client| (client.sdc.id, client)).collect();
     let mappings = grouped(view.mappings.iter().filter(|mapping| !mapping.revoked), |mapping| mapping.volume);
     let recent_io = grouped(&view.io, |recent| recent.io.volume);
-    let uses: BTreeMap<_, _> = view.volume_use.iter().map(|of| (of.volume, of)).collect();
+    let space = Space::of(view);
     let unavailable: BTreeSet<_> = view.unavailable_volumes.iter().collect();
     let file_systems = FileSystems::of(view);
     let coded =
         BTreeSet::from_iter(view.storage_pools.iter().filter_map(|own| own.pool.scheme().and(Some(own.pool.id))));
     let rows = view.volumes.iter().filter(|volume| is_wanted(volume)).map(|volume| {
         let origin = volume.origin.map(|origin| origin.volume);
-        let origin = origin.map(|id| names.get(&id).map_or(id.to_string(), |name| (*name).clone()));
+        let origin = origin.map(|id| {
+            view.volume(id).map(|own| &own.name).or(trashed.get(&id).copied()).map_or(id.to_string(), String::clone)
+        });
+        let used = view.use_of(volume.id);
         let mapped = mappings.get(&volume.id).into_iter().flatten().map(|m| {
             let client = clients.get(&m.sdc);
             json!({
@@ -544,8 +558,10 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
             ("claim", json!(volume.labels.get(CSI_CLAIM_LABEL))),
             ("storage_pool", name_of(&view.storage_pools, &volume.pool, |p| (&p.pool.id, &p.pool.name))),
             ("size_bytes", json!(volume.size_bytes)),
-            ("own_bytes", json!(uses.get(&volume.id).map_or(0, |of| of.own_bytes))),
-            ("shared_bytes", json!(uses.get(&volume.id).map_or(0, |of| of.shared_bytes))),
+            ("own_bytes", json!(used.own_bytes)),
+            ("shared_bytes", json!(used.shared_bytes)),
+            ("used_bytes", json!(volume.snapshot_origin().is_none().then(|| used.data_bytes(volume.size_bytes)))),
+            ("with_snapshots_bytes", json!(space.with_snapshots_bytes(volume))),
             ("state", json!(state)),
             ("mapped_to", Value::Array(mapped.collect())),
             ("created_s", json!(volume.created_s)),

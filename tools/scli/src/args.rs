@@ -10,7 +10,6 @@ use daemon::files::small_file;
 use daemon::printing::print;
 use mdm_api::verbs::{self, Argument, Kind, VERBS, Values, Verb};
 
-use crate::EXIT_REFUSED;
 use crate::ask::{self, Outcome};
 use crate::backup;
 use crate::diff;
@@ -52,7 +51,7 @@ pub async fn run(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
             match carry_out(matches, format).await {
                 Err(error) if format == Format::Json => {
                     eprintln!("{}", output::refusal(&error));
-                    Ok(ExitCode::from(EXIT_REFUSED))
+                    Ok(crate::exit_code(&error))
                 }
                 done => done,
             }
@@ -282,7 +281,7 @@ pub fn command() -> Command {
     help::grouped(command)
 }
 
-fn verb_command(verb: &'static Verb) -> Command {
+pub fn verb_command(verb: &'static Verb) -> Command {
     let errors: Vec<String> = verb.errors.iter().map(|code| format!("{code:?} ({})", code.number())).collect();
     let mut after = format!("Needs the role {:?}.", verb.role);
     if !errors.is_empty() {
@@ -297,6 +296,7 @@ fn verb_command(verb: &'static Verb) -> Command {
         arg = match argument.kind {
             Kind::Flag => arg.action(ArgAction::SetTrue),
             Kind::Choice(words) => arg.value_parser(words.to_vec()).ignore_case(true),
+            _ if argument.name == "sort" => arg.allow_hyphen_values(true),
             _ if argument.repeated && argument.positional => arg.num_args(1..),
             _ if argument.repeated => arg.action(ArgAction::Append),
             _ => arg,

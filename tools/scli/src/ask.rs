@@ -21,6 +21,7 @@ use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
 use mdm_api::zone::ZoneCommand;
 use mdm_view::hosts;
 use mdm_view::rows::{self, Row};
+use mdm_view::selection::{select, sort};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
@@ -80,7 +81,8 @@ pub enum Outcome {
 
 /// Carries a verb out.
 pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Outcome> {
-    match (verb.make)(&with_container_names(session, verb, values).await?)? {
+    let values = with_container_names(session, verb, values).await?;
+    match (verb.make)(&values)? {
         Call::Change(command) => {
             if let ("nvme-host", AdminCommand::RenameSdc { sdc, .. } | AdminCommand::RemoveSdc { sdc }) =
                 (verb.noun, &command)
@@ -111,11 +113,15 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             let QueryAnswer::Protection(known) = query(session, Query::Protection).await? else {
                 bail!("unexpected answer")
             };
-            Ok(Outcome::Rows { rows: mdm_view::jobs::protection(&system_view(session).await?, &known), single: false })
+            let view = system_view(session).await?;
+            let rows = select(&view, verb.noun, &values, mdm_view::jobs::protection(&view, &known))?;
+            Ok(Outcome::Rows { rows, single: false })
         }
         Call::List if verb.noun == "user" => {
             let QueryAnswer::Users(users) = query(session, Query::Users).await? else { bail!("unexpected answer") };
-            Ok(Outcome::Rows { rows: rows::users(&users), single: false })
+            let mut rows = rows::users(&users);
+            values.text_opt("sort").map_or(Ok(()), |column| sort(&mut rows, &column))?;
+            Ok(Outcome::Rows { rows, single: false })
         }
         Call::List if verb.noun == "join-token" => {
             let QueryAnswer::JoinTokens(tokens) = query(session, Query::JoinTokens).await? else {
@@ -126,9 +132,12 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
         Call::List => {
             let view = view_for(session, verb).await?;
             Ok(match verb.noun {
-                "alert" => Outcome::Report { rows: rows::alerts(&view), text: report::alerts },
+                "alert" => Outcome::Report {
+                    rows: select(&view, "alert", &values, rows::alerts(&view))?,
+                    text: report::alerts,
+                },
                 "system" => Outcome::System { row: rows::system(&view), alerts: rows::alerts(&view) },
-                noun => Outcome::Rows { rows: rows::rows(&view, noun), single: false },
+                noun => Outcome::Rows { rows: select(&view, noun, &values, rows::rows(&view, noun))?, single: false },
             })
         }
         Call::Show(object) => {
@@ -237,7 +246,12 @@ pub async fn reported_view(session: &Session) -> anyhow::Result<SystemView> {
 
 /// The view, unless the account's project hides what the verb is about. An empty list would say that there is nothing.
 async fn view_for(session: &Session, verb: &Verb) -> anyhow::Result<SystemView> {
-    let view = system_view(session).await?;
+    let view = match query(session, if rows::needs_volumes(verb.noun) { Query::System } else { Query::WITHOUT_VOLUMES })
+        .await?
+    {
+        QueryAnswer::System(view) | QueryAnswer::SystemSince { view, .. } => *view,
+        _ => bail!("unexpected answer"),
+    };
     match &view.scope {
         Some(project) if !verb.is_for(verb.role, true) => Err(outside_project(project).into()),
         _ => Ok(view),

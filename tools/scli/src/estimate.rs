@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use mdm_api::advice::Finding;
-use mdm_api::capacity::{ESTIMATE_S, Estimate};
+use mdm_api::capacity::ESTIMATE_S;
 use mdm_api::coding::Scheme;
 use mdm_api::command::{StoragePoolView, SystemView};
 use mdm_api::ids::StoragePoolId;
-use mdm_api::text::size;
 use mdm_view::coding_estimate::Forecast;
+use mdm_view::space::compression_in_words;
 
 use crate::ask::{Outcome, system_view};
 use crate::session::Session;
@@ -23,10 +23,8 @@ pub async fn wait(session: &Session, pool: StoragePoolId) -> anyhow::Result<Outc
     let figures =
         [("chunks", estimate.layers), ("used_bytes", estimate.used_bytes), ("saving_bytes", estimate.saving_bytes)];
     fields.extend(figures.map(|(name, figure)| (name, figure.to_string())));
-    let mut text = describe(&estimate, own.pool.copies);
-    if let saved @ 1.. = own.capacity.packed.saved_bytes() {
-        text += &format!(" That is in addition to the {} that compression saves already.", size(saved));
-    }
+    let words = compression_in_words(&estimate, own.pool.copies, own.capacity.packed.saved_bytes());
+    let text = format!("storage-pool estimate: {words}");
     Ok(Outcome::Done { text, fields })
 }
 
@@ -59,24 +57,4 @@ async fn poll<T>(
         tokio::time::sleep(POLL).await;
     }
     bail!("not all devices have completed the estimate: see `scli status`, and try again")
-}
-
-fn describe(estimate: &Estimate, copies: u8) -> String {
-    if estimate.layers == 0 {
-        return "storage-pool estimate: the working devices of this pool have no data.".to_owned();
-    }
-    if estimate.saving_bytes == 0 {
-        return format!(
-            "storage-pool estimate: no space would come free, by a sample of {} chunks. The data does not compress, is compressed already, or belongs to thick volumes.",
-            estimate.layers
-        );
-    }
-    format!(
-        "storage-pool estimate: ratio {:.2}, from a sample of {} chunks. Of {} of disk in use, about {} would come free: space for {} of data.",
-        estimate.ratio(),
-        estimate.layers,
-        size(estimate.used_bytes),
-        size(estimate.saving_bytes),
-        size(estimate.saving_bytes / u64::from(copies)),
-    )
 }

@@ -49,6 +49,8 @@ use std::process::ExitCode;
 
 /// Exit code of a refusal in the modern spelling.
 const EXIT_REFUSED: u8 = 1;
+/// Exit code of a change that was accepted, and has not ended in time.
+const EXIT_UNDER_WAY: u8 = 5;
 /// Exit code of wrong usage, as clap's.
 const EXIT_USAGE: u8 = 2;
 /// Exit code of a refusal by the MDM in the classic spelling; scripts test it.
@@ -93,7 +95,15 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("scli: {}", daemon::printing::printable(&format!("{error:#}")));
-            ExitCode::from(EXIT_REFUSED)
+            exit_code(&error)
         }
     }
+}
+
+fn exit_code(error: &anyhow::Error) -> ExitCode {
+    ExitCode::from(if output::refused(error).is_some_and(|own| own.is_under_way) {
+        EXIT_UNDER_WAY
+    } else {
+        EXIT_REFUSED
+    })
 }

@@ -71,12 +71,17 @@ pub fn line(row: Row, format: Format) -> String {
     format!("{}\n", cells.join("  "))
 }
 
-/// A refusal for programs: they match its code.
-pub fn refusal(error: &anyhow::Error) -> Value {
-    let refused = match error.downcast_ref::<ClientError>() {
+/// The system's own error, if it has answered.
+pub fn refused(error: &anyhow::Error) -> Option<&CommandError> {
+    match error.downcast_ref::<ClientError>() {
         Some(ClientError::Refused(refused)) => Some(refused),
         _ => error.downcast_ref::<CommandError>(),
-    };
+    }
+}
+
+/// A refusal for programs: they match its code.
+pub fn refusal(error: &anyhow::Error) -> Value {
+    let refused = refused(error);
     let is_unavailable = managers::are_unavailable(error);
     let is_logged_out = error.downcast_ref::<NotLoggedIn>().is_some();
     let other = is_unavailable.then_some(ErrorCode::Unavailable).or(is_logged_out.then_some(ErrorCode::InvalidSession));
@@ -85,6 +90,7 @@ pub fn refusal(error: &anyhow::Error) -> Value {
         "error": {
             "code": code.map(ErrorCode::number),
             "name": code,
+            "under_way": refused.is_some_and(|refused| refused.is_under_way),
             "message": refused.map_or_else(|| format!("{error:#}"), |refused| refused.message.clone()),
             "remedy": refused.map(|refused| refused.remedy.clone()).filter(|remedy| !remedy.is_empty()),
         }

@@ -160,7 +160,7 @@ impl Place {
         let client = MdmClient::start(Connector::new(tls, PeerRole::Tool, None), Members::new(addresses), None);
         let request = Request::Login { user: user.to_owned(), password: password.to_owned() };
         match client.request(request, LOGIN_TIMEOUT).await? {
-            Response::LoggedIn { token, role, system } => {
+            Response::LoggedIn { token, role, system, .. } => {
                 let saved = Saved { mdms, members: Vec::new(), ca_pem, system, user: user.to_owned(), token };
                 self.save(&saved)?;
                 self.start(saved)?.ask(Request::Query(Query::Cluster), QUERY_TIMEOUT).await?;
@@ -300,7 +300,7 @@ impl Session {
             Err(error) => return Err(self.explained(error).await),
         };
         let cluster = match &answer {
-            Response::Query(QueryAnswer::System(view)) => Some(&view.cluster),
+            Response::Query(QueryAnswer::System(view) | QueryAnswer::SystemSince { view, .. }) => Some(&view.cluster),
             Response::Query(QueryAnswer::Cluster(cluster)) => Some(cluster),
             _ => None,
         };

@@ -20,11 +20,7 @@ pub async fn put(session: &Session, volume: ObjectRef) -> anyhow::Result<Outcome
     Ok(Outcome::Done { text, fields: vec![("id", id)] })
 }
 
-/// How full the volume's pool is once the volume has given up its reservation.
 fn used_percent(view: &SystemView, reference: &ObjectRef) -> Option<u64> {
     let volume = view.volumes.iter().find(|own| own.name == reference.0 || own.id.to_string() == reference.0)?;
-    let room = view.storage_pools.iter().find(|own| own.pool.id == volume.pool)?.data_room();
-    let written = view.volume_use.iter().find(|own| own.volume == volume.id).map_or(0, |own| own.own_bytes);
-    let reserved = if volume.is_thick { volume.size_bytes.saturating_sub(written) } else { 0 };
-    (room.used_bytes().saturating_sub(reserved) * 100).checked_div(room.capacity_bytes)
+    mdm_view::space::pool_percent_without(view, volume)
 }

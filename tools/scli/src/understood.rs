@@ -35,7 +35,8 @@ pub async fn policy(session: &Session, id: PolicyId) -> String {
     if let Some(store) = settings.store.as_ref().filter(is_unknown) {
         eprintln!(
             "scli: no connected data client has the store {store}, so no backups can be made. `scli backup-store list` \
-             shows the stores; add `[backup_stores.{store}]` to sdc.toml if it is new, or remove the policy if the name is wrong"
+             shows the stores; add `{}` to sdc.toml if it is new, or correct the name with `scli policy set --store`",
+            mdm_api::text::store_table(store)
         );
     }
     let work = match &settings.store {

@@ -254,8 +254,15 @@ fn of_policy(change: &PolicyChange) -> Footprint<'_> {
     match change {
         PolicyChange::Set { label, .. } => policy.texts("label", label),
         PolicyChange::Update(update) => {
-            let feature = if update.skips_verification { Feature::BackupSets } else { Feature::Calendars };
-            Footprint::of(feature).texts("label", &update.label).texts("time zone", &update.time_zone)
+            let feature = match (&update.store, update.skips_verification) {
+                (Some(_), _) => Feature::PolicyStores,
+                (None, true) => Feature::BackupSets,
+                (None, false) => Feature::Calendars,
+            };
+            Footprint::of(feature)
+                .texts("store", &update.store)
+                .texts("label", &update.label)
+                .texts("time zone", &update.time_zone)
         }
         PolicyChange::Rename { name } => policy.names([name]),
         PolicyChange::Attach { volume } => policy.uses(Use::AttachPolicy, [volume]),

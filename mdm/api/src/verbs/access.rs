@@ -72,7 +72,7 @@ pub(super) const VERBS: &[Verb] = &[
             }))
         },
     ),
-    verb("user", "list", "List the users", &[], SECURITY, &[], |_| Ok(Call::List)),
+    verb("user", "list", "List the users", &[super::lists::SORT], SECURITY, &[], |_| Ok(Call::List)),
     verb(
         "user",
         "set-password",

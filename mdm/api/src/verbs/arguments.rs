@@ -12,6 +12,7 @@ use crate::invite::Invited;
 use crate::limits::{NAME_BYTES_MAX, OBJECT_BYTES_MAX, TEXT_BYTES_MAX};
 
 /// An argument.
+#[derive(Clone, Copy)]
 pub struct Argument {
     /// Its name, as in `--size`.
     pub name: &'static str,

@@ -52,7 +52,12 @@ pub(super) const fn verb(
 }
 
 pub(super) const fn list(noun: &'static str, about: &'static str) -> Verb {
-    verb(noun, "list", about, &[], MONITOR, &[], |_| Ok(Call::List))
+    list_by(noun, about, &[super::lists::SORT])
+}
+
+/// A list with filters.
+pub(super) const fn list_by(noun: &'static str, about: &'static str, arguments: &'static [Argument]) -> Verb {
+    verb(noun, "list", about, arguments, MONITOR, &[], |_| Ok(Call::List))
 }
 
 pub(super) const fn show(

@@ -1,11 +1,11 @@
 //! The table of verbs: jobs and policies.
 
-use super::Verb;
 use super::arguments::{Argument, Kind, Values};
 use super::entry::{
-    ADMINISTRATOR, CONFIGURE, Made, NAME, NEW_NAME, change, list, optional, required, show, target, verb,
+    ADMINISTRATOR, CONFIGURE, Made, NAME, NEW_NAME, change, list, list_by, optional, required, show, target, verb,
 };
 use super::quantities::{parse_span, parse_time_of_day};
+use super::{Verb, lists};
 use crate::calendar::{Weekdays, Zone};
 use crate::command::{AdminCommand as Admin, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
@@ -84,6 +84,7 @@ fn update(v: &Values) -> Result<PolicyUpdate, CommandError> {
         keep_by_date: [DAILY, WEEKLY, MONTHLY].map(|count| v.text_opt(count.name)?.parse().ok()),
         verifies: v.text_opt(VERIFY.name).map(|word| word == "on"),
         skips_verification: v.text_opt(VERIFY.name).is_some_and(|word| word == "off"),
+        store: v.text_opt("store"),
     })
 }
 
@@ -91,7 +92,7 @@ fn set_policy(v: &Values) -> Made {
     let mut update = update(v)?;
     update.label = update.label.or_else(|| v.flag("no-label").then(String::new));
     if update == PolicyUpdate::default() {
-        let remedy = "give a schedule, a retention or a label";
+        let remedy = "give a schedule, a retention, a label or a store";
         return Err(CommandError::new(E::InvalidArgument, "No setting was given", remedy));
     }
     change_policy(v, PolicyChange::Update(Box::new(update)))
@@ -159,7 +160,7 @@ pub(super) const VERBS: &[Verb] = &[
             start(JobOrder::Backup { volume, store, keep, is_new_store: v.flag("new-store") })
         },
     ),
-    list("job", "List the jobs that run, and the latest ones that have ended"),
+    list_by("job", "List the jobs that run, and the latest ones that have ended", lists::OF_VOLUME_PARTS),
     show("job", "Show a job", &[target("object", "The job's id")], &[E::NotFound]),
     verb(
         "job",
@@ -188,8 +189,12 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::SdcNotFound],
         |v| change(Admin::AllowJobs { sdc: v.object("sdc"), is_allowed: false }),
     ),
-    list("protection", "List each volume's newest snapshot, backup, verified backup and recovery point"),
-    list("backup", "List the backups in the named stores"),
+    list_by(
+        "protection",
+        "List each volume's newest snapshot, backup, verified backup and recovery point",
+        lists::OF_VOLUMES,
+    ),
+    list_by("backup", "List the backups in the named stores", lists::BY_VOLUME),
     verb(
         "backup",
         "restore",
@@ -215,7 +220,7 @@ pub(super) const VERBS: &[Verb] = &[
     ),
     list("backup-store", "List the named backup stores, with what their last checks have found"),
     show("backup-store", "Show a backup store", &[target("object", "The store's name")], &[E::NotFound]),
-    list("policy", "List the policies"),
+    list_by("policy", "List the policies", lists::BY_VOLUME),
     show("policy", "Show a policy", &[target("object", "The policy")], &[E::NotFound]),
     verb(
         "policy",
@@ -246,7 +251,6 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::NameInUse, E::VolumeNotFound, E::TooMany],
         |v| {
             let mut settings = PolicySettings {
-                store: v.text_opt("store"),
                 is_writable: v.flag("writable"),
                 is_locked: v.flag("locked"),
                 ..PolicySettings::default()
@@ -259,12 +263,17 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "policy",
         "set",
-        "Change the schedule, retention or label of a policy",
+        "Change the schedule, retention, label or store of a policy",
         &[
             POLICY,
             Argument { required: false, ..EVERY },
             Argument { required: false, ..KEEP },
             AT,
+            optional(
+                "store",
+                Kind::Name,
+                "Make its backups in this store from now on; earlier ones stay where they are",
+            ),
             LABEL,
             optional("no-label", Kind::Flag, "Select no volumes by label"),
             ON,

@@ -9,6 +9,7 @@ mod arguments;
 mod coding;
 mod entry;
 mod jobs;
+mod lists;
 mod nvme;
 mod pool_coding;
 mod projects;

@@ -113,7 +113,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "sdt",
         "maintenance",
-        "Send the hosts of an NVMe target to other targets, until --end",
+        "Put an NVMe target into maintenance mode; its hosts are sent to other targets",
         &[SDT, optional("end", Kind::Flag, "End the maintenance"), LAST_PATH],
         ADMINISTRATOR,
         &[E::NotFound, E::WrongState],

@@ -31,6 +31,7 @@ impl Verb {
     /// True if an account of this role may use the verb. `is_limited`: the account has a project.
     pub fn is_for(&self, role: UserRole, is_limited: bool) -> bool {
         match (self.noun, self.verb) {
+            ("audit" | "user", "list") if !is_limited && role.includes(ADMINISTRATOR) => true,
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
             ("volume", "where" | "backup") => false,

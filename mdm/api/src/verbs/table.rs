@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::arguments::{Argument, Kind, Values};
 use super::entry::{
-    ADMINISTRATOR, CONFIGURE, MONITOR, NAME, NEW_NAME, SINCE, change, list, optional, required, show, since, target,
-    verb,
+    ADMINISTRATOR, CONFIGURE, MONITOR, NAME, NEW_NAME, SINCE, change, list, list_by, optional, required, show, since,
+    target, verb,
 };
 use super::quantities::{parse_rate, parse_span};
-use super::{Call, HostMaintenance, Verb, pool_coding};
+use super::{Call, HostMaintenance, Verb, lists, pool_coding};
 use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Plan, Question};
 use crate::capacity::Compress;
@@ -331,7 +331,7 @@ pub(super) const VERBS: &[Verb] = &[
             optional(
                 "min-in-sync",
                 Kind::Number { min: 1, max: 4 },
-                "Copies that must be in sync before a write is accepted; default 1 of 2, 2 of 3",
+                "Copies that must be in sync before a write is accepted; default 1 of 2, or else 2",
             ),
             optional(
                 "placement-groups",
@@ -499,7 +499,7 @@ pub(super) const VERBS: &[Verb] = &[
             })
         },
     ),
-    list("sds", "List the data servers"),
+    list_by("sds", "List the data servers", lists::OF_HARDWARE),
     show("sds", "Show a data server", &[target("object", "The server")], &[E::SdsNotFound]),
     verb(
         "sds",
@@ -597,7 +597,7 @@ pub(super) const VERBS: &[Verb] = &[
         },
     ),
     // Hosts.
-    list("host", "List the hosts, each with the sums of its data servers"),
+    list_by("host", "List the hosts, each with the sums of its data servers", lists::OF_HARDWARE),
     show("host", "Show a host and name its data servers", &[Argument { name: "object", ..HOST }], &[E::SdsNotFound]),
     verb("host", "can-stop", "Check whether a host can be stopped safely", &[HOST], MONITOR, &[E::SdsNotFound], |v| {
         Ok(Call::MayStopHost(v.object("host")))
@@ -702,7 +702,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::DeviceNotFound],
         |v| Ok(Call::Places(PlacesOf::Device(v.object("device")))),
     ),
-    list("device", "List the devices"),
+    list_by("device", "List the devices", lists::OF_HARDWARE),
     show("device", "Show a device", &[target("object", "The device")], &[E::DeviceNotFound]),
     verb(
         "device",
@@ -838,7 +838,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::VolumeNotFound],
         |v| Ok(Call::WhySlow(v.object("volume"))),
     ),
-    list("volume", "List the volumes"),
+    list_by("volume", "List the volumes", lists::OF_VOLUMES),
     show("volume", "Show a volume", &[target("object", "The volume")], &[E::VolumeNotFound]),
     verb(
         "volume",
@@ -1056,7 +1056,7 @@ pub(super) const VERBS: &[Verb] = &[
             },
         )
     },
-    list("snapshot", "List snapshots with their source volumes"),
+    list_by("snapshot", "List snapshots with their source volumes", lists::OF_VOLUME_PARTS),
     show("snapshot", "Show a snapshot", &[target("object", "The snapshot")], &[E::VolumeNotFound]),
     verb(
         "snapshot",

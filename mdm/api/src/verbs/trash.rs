@@ -1,13 +1,13 @@
 //! The table of verbs: the trash.
 
-use super::entry::{ADMINISTRATOR, CONFIGURE, change, list, optional, required, target, verb};
-use super::{Argument, Kind, Verb, parse_span};
+use super::entry::{ADMINISTRATOR, CONFIGURE, change, list_by, optional, required, target, verb};
+use super::{Argument, Kind, Verb, lists, parse_span};
 use crate::command::AdminCommand::Trash;
 use crate::error::ErrorCode as E;
 use crate::trash::TrashCommand;
 
 pub(super) const VERBS: &[Verb] = &[
-    list("trash", "List the removed volumes that can be restored"),
+    list_by("trash", "List the removed volumes that can be restored", lists::OF_TRASH),
     verb(
         "trash",
         "restore",

@@ -6,6 +6,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::command::VolumeUse;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::Gain;
 use mdm_api::ids::{VolumeId, VtreeId};
@@ -126,6 +127,19 @@ impl<'a> Forecast<'a> {
         self.gains.into_iter().flatten().map(|(older, pairs)| viewers.due(*older, pairs)).sum()
     }
 
+    /// For each volume that is no snapshot, what the merge of all its layers would free. Empty until all snapshots are measured.
+    fn overwritten(&self) -> impl Iterator<Item = (VolumeId, u64)> {
+        let is_known =
+            self.volumes.iter().all(|own| own.snapshot_origin().is_none() || own.id <= self.coverage.newest_snapshot);
+        let of = move |volume: &&Volume| {
+            let viewers = Viewers::of([*volume].into_iter());
+            let layers = volume.newest_layers().map(|newest| SnapSeq::first_of(newest.branch())..=newest);
+            let shown = layers.flat_map(|layers| self.gains.into_iter().flat_map(move |all| all.range(layers.clone())));
+            (volume.id, shown.map(|(older, pairs)| viewers.due(*older, pairs)).sum::<Gain>().freed_bytes())
+        };
+        self.volumes.iter().filter(move |own| is_known && own.snapshot_origin().is_none()).map(of)
+    }
+
     /// What each measured snapshot frees alone.
     pub(crate) fn each(&self) -> impl Iterator<Item = (&'a Volume, Gain)> {
         let viewers = Viewers::of(self.volumes.iter().copied());
@@ -148,9 +162,19 @@ impl<'a> Forecast<'a> {
     }
 }
 
-/// What each measured snapshot of the system frees alone.
-pub(crate) fn snapshot_gains(state: &State, observed: &Observed, survey: &Survey<'_>) -> BTreeMap<VolumeId, Gain> {
+/// What each measured snapshot of the system frees alone. It also tells `uses` what their volumes have overwritten.
+pub(crate) fn snapshot_gains(
+    state: &State,
+    observed: &Observed,
+    survey: &Survey<'_>,
+    uses: &mut [VolumeUse],
+) -> BTreeMap<VolumeId, Gain> {
     let trees = Forecast::all(state, observed, survey, |_| true);
+    for (volume, bytes) in trees.iter().flat_map(Forecast::overwritten) {
+        if let Ok(at) = uses.binary_search_by_key(&volume, |own| own.volume) {
+            uses[at].overwritten_bytes = Some(bytes);
+        }
+    }
     trees.iter().flat_map(Forecast::each).map(|(snapshot, gain)| (snapshot.id, gain)).collect()
 }
 

@@ -17,7 +17,7 @@ pub(super) fn views(state: &State, uses: &[VolumeUse]) -> Vec<TrashView> {
         view.project.clone_from(&volume.project);
         view.size_bytes = volume.size_bytes;
         view.own_bytes = use_of(uses, volume.id).own_bytes;
-        view.data_bytes = (view.own_bytes + use_of(uses, volume.id).shared_bytes).min(volume.size_bytes);
+        view.data_bytes = use_of(uses, volume.id).data_bytes(volume.size_bytes);
         view.removed_s = trashed.removed_s;
         view.removed_by.clone_from(&trashed.removed_by);
         view.expires_s = trashed.removed_s.saturating_add(state.pools[&volume.pool].trash_keep_s());

@@ -149,18 +149,18 @@ pub fn volumes_since(state: &State, from: Revision) -> Option<(Vec<Volume>, Vec<
 
 /// Everything, with the volumes that are to be told.
 pub fn system_view(state: &State, view: &LeaderView<'_>, volumes: Vec<Volume>) -> Option<SystemView> {
-    assessed_view(state, view, volumes, None)
+    assessed_view(state, view, Some(volumes), None)
 }
 
 fn since_s(state: &State, alerts: &[Alert]) -> Vec<u64> {
     alerts.iter().map(|alert| state.alert_since_s(alert).unwrap_or(0)).collect()
 }
 
-/// The same with an assessment that was made a moment ago, if one is given.
+/// The same with an assessment that was made a moment ago, if one is given. Without `volumes`, their figures are left out too.
 pub fn assessed_view(
     state: &State,
     view: &LeaderView<'_>,
-    mut volumes: Vec<Volume>,
+    volumes: Option<Vec<Volume>>,
     recent: Option<Summary>,
 ) -> Option<SystemView> {
     let (observed, clients) = (view.observed, view.clients);
@@ -189,18 +189,24 @@ pub fn assessed_view(
         let prospects = Prospects::of(&survey, pool, |sds| hosts.number_of(sds));
         pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), &assessment, pool, &prospects)
     };
-    let mut volume_use = volume_use(state, observed);
     let local_groups = state.storage_pools().keys().map(|pool| (*pool, state.pgs.local_count(*pool) as u64));
-    let extra = ViewExtra {
-        trash: Some(super::trash::views(state, &volume_use)),
-        shares: super::shares::views(state, view.observed, view.now),
+    let mut extra = ViewExtra {
+        trash: Some(Vec::new()),
         coding_estimates: super::coding_estimates::views(state, observed, &survey),
         backup_stores: super::backup_stores::views(state, view.observed, view.now),
-        snapshot_gains: super::forecast::snapshot_gains(state, observed, &survey),
-        file_systems: Some(crate::observed::file_systems::views(state, observed, view.now)),
-        localities: localities(state, observed, view.now),
         local_groups: local_groups.filter(|(_, count)| *count > 0).collect(),
+        ..ViewExtra::default()
     };
+    let mut volume_use = if volumes.is_some() { volume_use(state, observed) } else { Vec::new() };
+    if volumes.is_some() {
+        extra.snapshot_gains = super::forecast::snapshot_gains(state, observed, &survey, &mut volume_use);
+        extra.trash = Some(super::trash::views(state, &volume_use));
+        extra.shares = super::shares::views(state, view.observed, view.now);
+        extra.file_systems = Some(crate::observed::file_systems::views(state, observed, view.now));
+        extra.localities = localities(state, observed, view.now);
+    }
+    let has_volumes = volumes.is_some();
+    let mut volumes = volumes.unwrap_or_default();
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
         volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());
@@ -232,7 +238,7 @@ pub fn assessed_view(
         jobs: crate::answers::jobs::views(state, &observed.runners),
         job_runners: state.job_runners.iter().copied().collect(),
         policies: state.policy_views(),
-        projects: state.project_views(),
+        projects: if has_volumes { state.project_views() } else { Vec::new() },
         scope: None,
         nvme,
         replication: crate::answers::replication::view(state, &observed.replicators, view.now, view.time_s),

@@ -183,7 +183,8 @@ impl<'a> Planner<'a> {
             Some(name) if is_running => (
                 format!("no connected data client that may run it has the backup store {name}"),
                 format!(
-                    "add `[backup_stores.{name}]` to sdc.toml of a client that may run it ({names}), and restart that client{}",
+                    "add `{}` to sdc.toml of a client that may run it ({names}), and restart that client{}",
+                    mdm_api::text::store_table(name),
                     self.other_stores(candidates)
                 ),
             ),

@@ -276,7 +276,8 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("Response.LoggedIn.Security", UserRole::Security),
         ("Response.LoggedIn.SuperUser", UserRole::SuperUser),
     ];
-    let logged_in = |role| Response::LoggedIn { token: text("token"), role, system: records::system().id };
+    let logged_in =
+        |role| Response::LoggedIn { token: text("token"), role, system: records::system().id, account: None };
     let names = [
         "Response.Command.Done",
         "Response.Command.Object",

@@ -54,6 +54,7 @@ fn protection_is_read_and_written_as_it_was_released() {
     golden.check("Policy", &policy);
     golden.check("Task", &(BackupTaskExtra::default(), TaskEvent::Verified));
     golden.check("Words", &(vec![Gap::BackupOverdue, Gap::PolicyMissing], vec![Space::Tight, Space::Short]));
+    golden.check("Trial", &Query::Trial(vec![mdm_api::command::AdminCommand::DropFormerAuthority]));
     golden.check("Queries", &(Query::Protection, Query::RoleChange("shop".into(), GroupChange::Open)));
     golden.check("Answer", &QueryAnswer::Protection(vec![Protection::default()]));
     let check = StoreCheck { contents: Some(StoreContents::default()), ..StoreCheck::default() };

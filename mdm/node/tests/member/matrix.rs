@@ -202,7 +202,7 @@ fn name(request: &Request) -> String {
         Request::BeginTask => "start a session for a long command",
         Request::TestReceivers => "test the receivers of events",
         Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => "see the system",
-        Request::Query(Query::Scope | Query::Protection | Query::Backups | Query::RoleChange(..)) => "see the system",
+        Request::Query(Query::Scope | Query::Protection | Query::Backups | Query::RoleChange(..) | Query::Trial(_)) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
         Request::Query(Query::Audit(_)) => "see the audit list",

@@ -180,7 +180,7 @@ impl<'a> Facts<'a> {
     /// The bytes that a volume has written, as last reported.
     pub(crate) fn used_bytes(&self, volume: &Volume) -> u64 {
         let known = self.view.volume_use.iter().find(|used| used.volume == volume.id);
-        known.map_or(0, |used| used.own_bytes.saturating_add(used.shared_bytes)).min(usable_bytes(volume))
+        known.map_or(0, |used| used.data_bytes(usable_bytes(volume)))
     }
 
     /// Refuses what a role of the volume refuses, in the managers' words.

@@ -57,7 +57,8 @@ pub fn command() -> Command {
                 ),
         )
         .subcommand(
-            verb("list", "List the backups; by default, those of all named stores")
+            crate::args::verb_command(super::list_verb())
+                .about("List the backups; by default, those of all named stores")
                 .arg(source())
                 .arg(key().requires("from")),
         )

@@ -51,7 +51,13 @@ pub(super) async fn run(matches: &ArgMatches, verb: &str, given: &ArgMatches, fo
         for unread in named.filter(|own| !own.check.is_empty && catalogues.iter().all(|read| read.store != own.name)) {
             eprintln!("scli: no data client has reported the backups of the store {} yet", unread.name);
         }
-        return output::print_list("backup list", &mdm_view::backups::of_stores(&catalogues), format);
+        let (rows, values) =
+            (mdm_view::backups::of_stores(&catalogues), crate::args::values(super::list_verb(), given));
+        return output::print_list(
+            "backup list",
+            &mdm_view::selection::select(&view, "backup", &values, rows)?,
+            format,
+        );
     }
     let order = match store.filter(|_| verb == "add") {
         Some(store) => backup_order(&view, given, store.clone())?,

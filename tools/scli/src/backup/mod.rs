@@ -24,6 +24,8 @@ use mdm_api::job::{JobOrder, is_url};
 use mdm_api::policy::ATTACHED_POLICIES_LABEL;
 use mdm_api::restore::RestoreOrder;
 use mdm_api::text::printable;
+use mdm_api::verbs::Verb;
+use mdm_view::selection;
 use sdc_api::client::{ask_here, status_here};
 use sdc_api::{BackupStore, LocalAnswer, LocalErrorCode, LocalRequest};
 
@@ -61,7 +63,7 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
     let ((target, is_begun), url) = (store.open().await?, &store.access.url);
     ensure!(is_begun || verb == "add", "{url} has no backups");
     if verb == "list" {
-        return list(&store, &target, format).await;
+        return list(&store, &target, given, format).await;
     }
     if verb == mount::VERB {
         return mount::backup::run(&target, &find_backup(&target, matches, verb, given).await?, given, format).await;
@@ -102,7 +104,11 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
     done
 }
 
-async fn list(store: &Store, target: &Target, format: Format) -> anyhow::Result<()> {
+fn list_verb() -> &'static Verb {
+    mdm_api::verbs::find(NOUN, "list").expect("the table has this verb")
+}
+
+async fn list(store: &Store, target: &Target, given: &ArgMatches, format: Format) -> anyhow::Result<()> {
     let (catalogue, damaged) = (catalogue::all(target, None).await?, counted_damage(target).await?);
     for id in &catalogue.damaged {
         let removal = format!("scli backup remove {id} --from {}", store.name);
@@ -111,7 +117,10 @@ async fn list(store: &Store, target: &Target, format: Format) -> anyhow::Result<
     let damaged = BTreeSet::from_iter(damaged);
     let listed = |backup: &Backup| ListedBackup { is_damaged: damaged.contains(&backup.id()), ..backup.listed() };
     let backups = Vec::from_iter(catalogue.backups.iter().map(listed));
-    output::print_list("backup list", &mdm_view::backups::rows(&store.name, &backups), format)
+    let (mut rows, values) = (mdm_view::backups::rows(&store.name, &backups), crate::args::values(list_verb(), given));
+    selection::keep_backups(&mut rows, values.text_opt("volume"), None);
+    values.text_opt("sort").map_or(Ok(()), |column| selection::sort(&mut rows, &column))?;
+    output::print_list("backup list", &rows, format)
 }
 
 /// The order to replace the volumes of the backup's set, still without its store.

@@ -32,6 +32,7 @@ mod layouts;
 mod removal;
 pub(crate) mod restores;
 mod texts;
+mod trial;
 mod volume_coding;
 mod zones;
 
@@ -40,6 +41,7 @@ pub use journals::check_new_device;
 pub(crate) use removal::check_dispensable;
 pub use texts::is_password_hash;
 use texts::{check_name, check_text, printable};
+pub use trial::try_all;
 
 /// What the leader knows besides the state.
 pub trait Leader {

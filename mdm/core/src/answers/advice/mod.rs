@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::advice::{Advice, Finding, Plan, Question};
+use mdm_api::advice::{Advice, Finding, Healing, Plan, Question};
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::PgId;
@@ -23,6 +23,7 @@ use mdm_api::text::{sentence, size};
 use crate::answers::admit;
 use crate::answers::alerts::{LeaderView, remedies};
 use crate::answers::assessment::{Facts, PoolFacts};
+use crate::observed::healing::Prospects;
 use crate::observed::room::{fits_mix, table_bytes};
 use crate::observed::survey::Survey;
 use crate::observed::topology::Hosts;
@@ -303,8 +304,24 @@ impl<'a> Asked<'a> {
             0 => "There is no data to move.".to_owned(),
             bytes => format!("About {} are moved to other devices first.", size(bytes)),
         };
-        let findings = if self.devices.is_empty() { Vec::new() } else { vec![Finding::new("Data", data)] };
+        let mut findings = if self.devices.is_empty() { Vec::new() } else { vec![Finding::new("Data", data)] };
+        findings.extend(self.lost_healing(&trial));
         Advice { may: true, message: format!("You can remove {}.", self.names), findings }
+    }
+
+    /// Names the pools that can rebuild a failed server now, and cannot in the state `after`.
+    fn lost_healing(&self, after: &State) -> Option<Finding> {
+        let (facts, survey) = (self.facts, Survey::of(after, self.facts.view.observed));
+        let can_heal = |survey, pool| {
+            let prospects = Prospects::of(survey, pool, |sds| facts.hosts.number_of(sds));
+            prospects.of_server.or(prospects.of_unit) == Some(Healing::Possible)
+        };
+        let used = BTreeSet::from_iter(self.groups().map(|record| record.config.pg.pool));
+        let pools = facts.pools.iter().map(|own| own.pool).filter(|pool| used.contains(&pool.id));
+        let names =
+            named(pools.filter(|pool| can_heal(facts.survey, pool) && !can_heal(&survey, pool)).map(|pool| &pool.name));
+        let text = format!("Storage pool {names} can then no longer rebuild the copies of a failed server.");
+        (!names.is_empty()).then(|| Finding::new(Finding::RISK, text))
     }
 
     /// A pool whose copies on the devices would not fit on the others that work now, and how much data fits there.

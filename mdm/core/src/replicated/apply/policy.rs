@@ -260,6 +260,10 @@ impl PolicyRecord {
 }
 
 fn update_policy(policy: &mut Policy, update: &PolicyUpdate, at_s: u64) -> Result<(), CommandError> {
+    if update.store.is_some() && policy.settings.store.is_none() {
+        let message = format!("Policy '{}' takes snapshots, so it has no store", policy.name);
+        return refuse(ErrorCode::InvalidArgument, message, "add another policy for backups");
+    }
     update.apply(&mut policy.settings);
     check_settings(&policy.settings)?;
     if update.changes_schedule() {

@@ -74,6 +74,8 @@ pub fn check_query(state: &State, project: &str, query: &Query) -> Result<(), Co
         Query::System | Query::SystemSince(_) | Query::Cluster | Query::Scope | Query::Audit(_) | Query::Protection => {
             Ok(())
         }
+        // Each of its commands is checked.
+        Query::Trial(_) => Ok(()),
         Query::Job(id) if state.jobs.get(id).is_some_and(|job| state.is_in_project(job.volume, project)) => Ok(()),
         Query::WhySlow(volume) => find_own(state, project, volume).map(drop),
         _ => Err(outside_project(project)),
