@@ -1,5 +1,6 @@
 """The console in Chromium, and two ways to operate it: by mouse and by keyboard."""
 
+import re
 import time
 
 from selenium import webdriver
@@ -173,3 +174,24 @@ class Console:
                 found = self.browser.execute_async_script("axe.run().then(arguments[0])")["violations"] if size == audited else []
                 self.flaws += [f"{name}, {size}, {scheme}: {one['help']}: {[node['html'] for node in one['nodes']]}" for one in found]
         self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+def play(story, pictures, axe):
+    """Carries out the steps of a story in one browser."""
+    console = Console(start(), pictures, axe)
+    try:
+        for step in story:
+            step(console)
+            print(f"console: {step.__name__.replace('_', ' ')}", flush=True)
+        # Refused forms and the killed manager are part of the story.
+        is_expected = lambda message: re.search("status of (4..|503)|ERR_CONNECTION_(REFUSED|RESET|CLOSED)", message)
+        said = [entry["message"] for entry in console.browser.get_log("browser") if not is_expected(entry["message"])]
+        assert not said, f"the browser complains: {said}"
+    except BaseException:
+        console.browser.save_screenshot(f"{pictures}/failed.png")
+        raise
+    finally:
+        console.browser.quit()
+        print(*console.flaws, sep="\n")
+    assert not console.flaws, "the pages have the flaws above"
+    print(f"console: all of it worked; pictures are in {pictures}")

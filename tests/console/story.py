@@ -97,8 +97,9 @@ def a_disk_is_added_and_another_removed(console):
     console.press("sds2-device1")
     console.press("Remove")
     console.fill()
+    console.fill()
     names = lambda: [link.text for link in console.all("tbody th a")]
-    console.wait("the old disk is gone", lambda: "another" in names() and "sds2-device1" not in names())
+    console.wait("the old disk is gone", lambda: "another of sds2" in names() and "sds2-device1" not in names())
 
 
 def daily_tasks_need_only_a_mouse_or_only_a_keyboard(console):
@@ -245,7 +246,7 @@ def a_replication_group_is_created_and_fails_over(console):
         console.press("Add replication group")
         console.fill(name="shop")
         console.press("Add volume")
-        console.fill(volume="demo")
+        console.fill()
         console.press("Take a cut now")
         console.fill()
         console.wait("the group has a recovery point", lambda: "Recovery point" in console.text())
@@ -261,7 +262,6 @@ def a_replication_group_is_created_and_fails_over(console):
         console.press("Fail over")
         console.fill()
         assert "Later writes at site-a would be missing" in console.text(), console.text()
-        console.hand.press(console.field("yes"))
         console.fill()
         console.wait("the group has failed over", lambda: "Failed over" in console.text(".head"))
         console.open()
@@ -286,25 +286,5 @@ STORY = [
 ]
 
 
-def main(pictures, axe):
-    console = browser.Console(browser.start(), pictures, axe)
-    try:
-        for step in STORY:
-            step(console)
-            print(f"console: {step.__name__.replace('_', ' ')}", flush=True)
-        # Refused forms and the killed manager are part of the story.
-        is_expected = lambda message: re.search("status of (4..|503)|ERR_CONNECTION_(REFUSED|RESET|CLOSED)", message)
-        said = [entry["message"] for entry in console.browser.get_log("browser") if not is_expected(entry["message"])]
-        assert not said, f"the browser complains: {said}"
-    except BaseException:
-        console.browser.save_screenshot(f"{pictures}/failed.png")
-        raise
-    finally:
-        console.browser.quit()
-        print(*console.flaws, sep="\n")
-    assert not console.flaws, "the pages have the flaws above"
-    print(f"console: all of it worked; pictures are in {pictures}")
-
-
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    browser.play(STORY, *sys.argv[1:])

@@ -35,18 +35,19 @@ def load(volume):
 
 def the_full_disk_is_found_and_replaced(console, name, check):
     path = system.plug_in("sds2", f"{name}-new", 1024)
-    console.wait("the fullest disk is named", lambda: re.search(f"The fullest disk is {name}-b, at [89]. %", console.text()))
-    console.press(f"{name}-b", within="[aria-label=Space]")
+    console.wait("the fullest disk is named", lambda: re.search(f"The fullest disk is {name}-b of sds2, at [89]. %", console.text()))
+    console.press(f"{name}-b of sds2", within="[aria-label=Space]")
     assert "Nearly full" in console.text(".head") and f"{name}-db" in console.text("[aria-label='What it holds']"), console.text()
     check("disk")
     console.press("sds2", within=".crumbs")
     console.wait("the new disk is seen", lambda: f"{path}, 1 GiB" in console.text("[aria-label='Blank disks']"))
     check("server")
-    console.press(f"{name}-b")
+    console.press(f"{name}-b of sds2")
     console.press("Replace")
-    assert f"{name}-db" in console.text("main form"), "the form names the volumes on the disk"
     console.suggestion(f"{path},")
     check("replace")
+    console.fill()
+    assert f"{name}-db" in console.text("main form"), "the confirmation names the volumes on the disk"
     console.fill()
     assert "The new disk is in use" in console.text(), console.text()
     console.wait("only the new disk is left", lambda: [disk["path"] for disk in system.scli("device list") if disk["storage_pool"] == name and disk["sds"] == "sds2"] == [path])

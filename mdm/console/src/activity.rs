@@ -4,7 +4,8 @@ use maud::html;
 use mdm_view::rows::moment;
 
 use crate::frame::Content;
-use crate::links::{self, linked};
+use crate::links;
+use crate::message::linked;
 use crate::seen::Seen;
 use crate::widgets::{Tone, notice, panel, problems, tag};
 use crate::words::{capital, sentence};
@@ -24,8 +25,8 @@ pub fn content(seen: &Seen<'_>) -> Content {
                 @for event in events.iter().rev().take(EVENTS_SHOWN) {
                     li {
                         div {
-                            h3 { (linked(view, &capital(&event.alert.object))) " " small { (moment(event.at_s)) } }
-                            p { (linked(view, &sentence(&event.alert.message))) }
+                            h3 { (linked(seen, &capital(&event.alert.object))) " " small { (moment(event.at_s)) } }
+                            p { (linked(seen, &sentence(&event.alert.message))) }
                         }
                         (tag(if event.is_over { (Tone::Good, "Ended") } else { (Tone::of(event.alert.severity), "Began") }))
                     }

@@ -31,7 +31,7 @@ const GROUPS: [(&str, &str, &[&str]); 5] = [
             "nvme-host",
         ],
     ),
-    ("Storage", "/storage", &["storage-pool", "sds", "device", "mdm", "sdt"]),
+    ("Storage", "/storage", &["storage-pool", "zone", "sds", "device", "mdm", "sdt"]),
     ("Activity", "/activity", &["job", "event", "audit"]),
     ("Settings", "/settings", &["user", "project", "peer", "join-token"]),
 ];
@@ -111,6 +111,22 @@ fn group(page: &Page) -> Option<usize> {
     })
 }
 
+/// The first page of a group that the user may see.
+fn first_of(seen: &Seen<'_>, place: usize) -> Option<String> {
+    let (_, path, nouns) = GROUPS[place];
+    let shown = match path {
+        "/storage" => "sds",
+        "/activity" => "alert",
+        _ => "volume",
+    };
+    let may_list = |noun: &&&str| seen.may(noun, "list").is_some();
+    if may_list(&&shown) {
+        Some(format!("/console{path}"))
+    } else {
+        nouns.iter().find(may_list).map(|noun| links::list(noun))
+    }
+}
+
 fn top(seen: &Seen<'_>) -> Html {
     let (tone, word) = safety(status(seen.view, &[]).safety);
     html! {
@@ -118,23 +134,24 @@ fn top(seen: &Seen<'_>) -> Html {
             a.system href="/console" { (mark()) span { (seen.view.system.name) } }
             a.tag.(tone.class()) href="/console" { (word) }
             form.find role="search" action="/console/search" aria-label="All objects" {
-                input type="search" name="name" aria-label="Find a volume, client, server, disk or pool" placeholder="Find anything by name";
+                input type="search" name="name" aria-label="Find an object by its name" placeholder="Find anything by name";
             }
-            span.me.quiet { (format!("{:?}", seen.role)) @if let Some(project) = &seen.view.scope { ", project " (project) } }
+            a.me.quiet href="/console/settings" { (seen.account.name) span.role { ", " (format!("{:?}", seen.role)) @if let Some(project) = &seen.view.scope { ", project " (project) } } }
             form method="post" action="/console/logout" { button.bare { "Log out" } }
         }
     }
 }
 
 fn navigation(seen: &Seen<'_>, page: &Page) -> Html {
-    let (open, alerts) = (group(page), &seen.view.alerts);
+    let (open, alerts) =
+        (group(page), Vec::from_iter(seen.view.alerts.iter().filter(|alert| !seen.view.is_muted(alert))));
     let here = |is_here: bool| is_here.then_some("page");
     html! {
         nav.pages aria-label="Pages" { ul {
-            @for (place, (title, path, nouns)) in GROUPS.into_iter().enumerate() {
+            @for (place, (title, _, nouns)) in GROUPS.into_iter().enumerate() {
                 @let is_below = page.noun().is_some_and(|noun| nouns.contains(&noun));
                 li.open[open == Some(place)] {
-                    a href={ "/console" (path) } aria-current=[here(open == Some(place) && !is_below)] {
+                    a href=[first_of(seen, place)] aria-current=[here(open == Some(place) && !is_below)] {
                         (title)
                         @if let Some(worst) = alerts.first().filter(|_| title == "Activity") {
                             " " span.tag.(Tone::of(worst.severity).class()) { (alerts.len()) span.unseen { " alerts" } }
@@ -152,11 +169,11 @@ fn navigation(seen: &Seen<'_>, page: &Page) -> Html {
     }
 }
 
-fn head(page: &Page, content: &Content) -> Html {
+fn head(seen: &Seen<'_>, page: &Page, content: &Content) -> Html {
     let mut crumbs: Vec<(String, String)> = Vec::new();
     if let Some(noun) = page.noun() {
-        crumbs.extend(group(page).map(|place| (GROUPS[place].0.to_owned(), format!("/console{}", GROUPS[place].1))));
-        if !matches!(noun, "system" | "can") {
+        crumbs.extend(group(page).and_then(|place| Some((GROUPS[place].0.to_owned(), first_of(seen, place)?))));
+        if seen.may(noun, "list").is_some() {
             crumbs.push((words::several(noun).to_owned(), links::list(noun)));
         }
         crumbs.dedup();
@@ -198,6 +215,9 @@ fn elsewhere(seen: &Seen<'_>) -> Html {
 pub fn page(seen: &Seen<'_>, page: &Page, content: Content) -> String {
     let done =
         seen.query.text("done").and_then(|done| done.split_once('.')).and_then(|(noun, verb)| verbs::find(noun, verb));
+    // The page of a job that has ended says how.
+    let has_ended = |id: &str| seen.view.jobs.iter().any(|job| job.id.to_string() == id && !job.state.is_active());
+    let done = done.filter(|verb| verb.noun == "job" || !matches!(page, Page::Object { id, .. } if has_ended(id)));
     let own = links::named(seen.view, "mdm", &seen.own.to_string());
     let foot = html! { footer { "Updated at " (moment(seen.now_s)[11..]) ". Served by manager " (own) ". " (manual::first_page()) } };
     let body = html! {
@@ -206,8 +226,8 @@ pub fn page(seen: &Seen<'_>, page: &Page, content: Content) -> String {
         (seen.part(&navigation(seen, page)))
         main #content data-live[!content.is_fixed] tabindex="-1" {
             (seen.part(&elsewhere(seen)))
-            (seen.part(&content.head.clone().unwrap_or_else(|| head(page, &content))))
-            (seen.part(&html! { @if let Some(verb) = done { (notice(Tone::Good, &code(&words::done(verb)))) } }))
+            (seen.part(&content.head.clone().unwrap_or_else(|| head(seen, page, &content))))
+            (seen.part(&html! { @if let Some(verb) = done { (notice(Tone::Good, &code(&words::done(verb, seen.query)))) } }))
             @for part in &content.parts { (seen.part(part)) }
             (seen.part(&foot))
         }

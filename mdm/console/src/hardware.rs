@@ -6,6 +6,7 @@ use maud::{Html, html};
 use mdm_api::command::{DeviceView, MdmView, SdcView, StoragePoolView, SystemView};
 use mdm_api::health::DiskHealth;
 use mdm_api::model::{DeviceState, Sds};
+use mdm_api::nvme::Target;
 use mdm_api::places::Place;
 use mdm_view::coding;
 use mdm_view::nvme;
@@ -16,7 +17,7 @@ use crate::overview::{copying, legend, load, room};
 use crate::seen::Seen;
 use crate::storage::disk_bars;
 use crate::volume::mappings;
-use crate::widgets::{FILLING, Tone, action, bar, code, creation, fact, panel, percent, plain_panel, tag};
+use crate::widgets::{FILLING, Tone, action, bar, button, creation, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, sentence};
 use crate::{form, host, latency, links};
 
@@ -114,7 +115,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
             (fact("Pool", links::pool(view, device.pool)))
             @if let Some(percent) = hardware.erased_percent { (fact("Erased", format!("{percent} %"))) }
             (fact("Health", health_text(&disk.health())))
-            @for note in device_notes(disk) { (fact("Note", code(&sentence(&note)))) }
+            @for note in device_notes(disk) { (fact("Note", crate::message::linked(seen, &sentence(&note)))) }
             (fact("Errors", problem.map_or("None reported.".to_owned(), sentence)))
         }
     };
@@ -123,6 +124,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
     let server = view.sds.iter().find(|sds| sds.id == device.sds);
     let is_leaving = device.state == DeviceState::Removing;
     Sheet {
+        title: Some(links::disk_title(view, device).into_owned()),
         state: tag(disk_state(view, disk)),
         tools: html! {
             @if device.state == DeviceState::Failed || device.slow.is_set() { (action(seen, "device", "clear-error", device.id, "")) }
@@ -155,6 +157,25 @@ pub fn server(seen: &Seen<'_>, sds: &Sds) -> Sheet {
     sheet
 }
 
+/// The buttons that start and end maintenance. `is_any`, `is_all`: of the object's parts, in maintenance.
+pub fn maintenance_tools(seen: &Seen<'_>, noun: &str, id: impl ToString, (is_any, is_all): (bool, bool)) -> Html {
+    let Some(verb) = seen.may(noun, "maintenance") else { return html! {} };
+    let address = links::form_for(verb, id);
+    html! {
+        @if is_any { a.button.main href={ (address) "&end=true" } { "End maintenance" } }
+        @if !is_all { (button(verb, &address, "main")) }
+    }
+}
+
+pub fn target(seen: &Seen<'_>, target: &Target) -> Sheet {
+    let is_out = target.is_in_maintenance;
+    Sheet {
+        tools: maintenance_tools(seen, "sdt", target.id, (is_out, is_out)),
+        offered: &["maintenance"],
+        ..Sheet::default()
+    }
+}
+
 /// What the pages of a data server and of a host have in common. `noun`: which of them it is.
 pub fn server_sheet(seen: &Seen<'_>, noun: &str, processes: &[&Sds], addresses: &str) -> Sheet {
     let (view, sds) = (seen.view, processes[0]);
@@ -169,6 +190,7 @@ pub fn server_sheet(seen: &Seen<'_>, noun: &str, processes: &[&Sds], addresses: 
         dl.facts {
             (fact("Addresses", addresses))
             (fact("Domain", links::named(view, "protection-domain", &sds.protection_domain.to_string())))
+            @if let Some(zone) = sds.zone { (fact("Zone", links::named(view, "zone", &zone.to_string()))) }
             @if let Some(set) = sds.fault_set { (fact("Fault set", links::named(view, "fault-set", &set.to_string()))) }
             (fact("Maintenance", html! {
                 @match until_s.iter().min() {
@@ -179,10 +201,8 @@ pub fn server_sheet(seen: &Seen<'_>, noun: &str, processes: &[&Sds], addresses: 
             }))
         }
     };
-    let ends = seen.may(noun, "maintenance").filter(|_| !until_s.is_empty());
     let tools = html! {
-        @if let Some(verb) = ends { a.button.main href={ (links::form_for(verb, sds.id)) "&end=true" } { "End maintenance" } }
-        @if !is_in_maintenance { (action(seen, noun, "maintenance", sds.id, "main")) }
+        (maintenance_tools(seen, noun, sds.id, (!until_s.is_empty(), is_in_maintenance)))
         (creation(seen, "device", "add", &[("sds", emptiest.id.to_string())], ""))
     };
     Sheet {
@@ -240,7 +260,7 @@ pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
         (disk_state(view, disk).0, Reverse(percent(disk.used_bytes, disk.device.size_bytes)))
     });
     let volumes = view.volumes.iter().filter(|volume| volume.pool == id && volume.snapshot_origin().is_none()).count();
-    let of_pool = |noun| format!("{}?{}", links::list(noun), links::query([("storage_pool", &pool.pool.name)]));
+    let of_pool = |noun| links::list_of(noun, "storage-pool", id);
     let promised = view.provisioned_bytes().get(&id).copied().unwrap_or_default();
     let facts = html! {
         div.progress { (room(pool)) }
@@ -248,6 +268,7 @@ pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
         dl.facts {
             (fact("Volumes", html! { a href=(of_pool("volume")) { (count(volumes, "volume")) } ", of " (size(promised)) " together" }))
             (fact("Failures", mdm_view::status::pool_failures(pool)))
+            (fact("Layout", format!("New volumes are {}.", pool.pool.layout.word())))
             (fact("Rebuild", sentence(&rebuild_speed(&pool.pool))))
             @if let Some(text) = erasure_coding(view, pool) { (fact("Erasure coding", text)) }
         }
@@ -264,11 +285,12 @@ pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
             (action(seen, "storage-pool", "set", id, ""))
         },
         parts: vec![
+            crate::estimate::panel(seen, pool),
             copying(view, std::slice::from_ref(pool)),
-            html! { div.columns { (space) (panel("Disks", &all_disks, &disk_bars(view, &disks))) } },
+            html! { div.columns { (space) @if seen.may("device", "list").is_some() { (panel("Disks", &all_disks, &disk_bars(view, &disks))) } } },
         ],
         below: load(view, "Busiest volumes", |recent| {
-            links::record(view, recent.io.volume).is_some_and(|volume| volume.pool == id)
+            view.volume(recent.io.volume).is_some_and(|volume| volume.pool == id)
         }),
         offered: &["set"],
         ..Sheet::default()

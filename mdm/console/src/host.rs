@@ -8,7 +8,6 @@ use mdm_view::rows::{self, Row, size};
 
 use crate::hardware::{server_sheet, server_state};
 use crate::links;
-use crate::list::field;
 use crate::object::Sheet;
 use crate::seen::Seen;
 use crate::widgets::{Tone, plain_panel, tag};
@@ -47,7 +46,7 @@ pub fn sheet(seen: &Seen<'_>, host: &Host<'_>) -> Sheet {
 }
 
 fn processes(view: &SystemView, host: &Host<'_>) -> Html {
-    let figure = |row: &Row, key| field(row, key).as_u64().unwrap_or_default();
+    let figure = |row: &Row, key| row.field(key).as_u64().unwrap_or_default();
     html! {
         table {
             thead { tr {
@@ -73,15 +72,13 @@ fn processes(view: &SystemView, host: &Host<'_>) -> Html {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use mdm_api::command::Query;
-    use mdm_api::ids::MdmId;
     use mdm_api::model::UserRole;
     use serde_json::json;
 
     use super::*;
-    use crate::{Answers, Page, Typed};
+    use crate::Page;
+    use crate::testing::as_administrator;
 
     const HOST: &str = "/console/show/host/0000000000000001";
 
@@ -103,10 +100,7 @@ mod tests {
     }
 
     fn page(view: &SystemView, path: &str) -> String {
-        let (answers, query, consoles) = (Answers::default(), Typed::default(), BTreeMap::new());
-        let role = UserRole::Administrator;
-        let seen = Seen { view, role, answers: &answers, query: &query, own: MdmId(3), consoles: &consoles, now_s: 0 };
-        crate::show(&Page::of(path.trim_start_matches("/console"), "").unwrap(), &seen)
+        as_administrator(view, |seen| crate::show(&Page::of(path.trim_start_matches("/console"), "").unwrap(), seen))
     }
 
     #[test]
@@ -144,7 +138,9 @@ mod tests {
     #[test]
     fn the_maintenance_form_checks_all_processes_of_the_host() {
         let form = Page::of("/do/host/maintenance", "host=0000000000000001").unwrap();
-        let Some(Query::May(question)) = form.host_query(&system(Some(7))) else { panic!("a question") };
+        let Some(Query::May(question)) = form.queries(&system(Some(7)), UserRole::Administrator).pop() else {
+            panic!("a question")
+        };
         assert_eq!(question.objects, ["big".into(), "big-2".into(), "<i>".into()], "its address means its manager too");
     }
 }

@@ -12,7 +12,7 @@ use mdm_view::rows::{date, size};
 use crate::links;
 use crate::object::Sheet;
 use crate::seen::Seen;
-use crate::widgets::{Tone, action, button, code, fact, panel, plain_panel, tag};
+use crate::widgets::{Tone, action, button, fact, panel, plain_panel, tag};
 use crate::words::{capital, sentence};
 
 /// Volumes on the page of a policy.
@@ -29,9 +29,9 @@ pub fn job(seen: &Seen<'_>, job: &JobView) -> Sheet {
         @if let Some(percent) = job.done_percent().filter(|_| job.state.is_active()) {
             p { progress max="100" value=(percent) aria-label="Progress" {} " " (percent) " % of " (size(job.all_bytes)) }
         }
-        @if !job.detail.is_empty() { p { (code(&sentence(&job.detail))) } }
+        @if !job.detail.is_empty() { p { (crate::message::linked(seen, &sentence(&job.detail))) } }
         dl.facts {
-            (fact("Volume", links::named(view, "volume", &job.volume_name)))
+            (fact("Volume", if view.volume(job.volume).is_some() { links::volume(view, job.volume) } else { html! { (job.volume_name) } }))
             (fact(if job.vtree.is_some() { "Pool" } else { "Store" }, &job.target))
             @if let Some(backup) = &job.backup { (fact("Backup", backup)) }
             @for other in view.jobs.iter().filter(|other| other.id != job.id && job.set.is_some() && other.set == job.set) {
@@ -59,7 +59,12 @@ pub fn policy(seen: &Seen<'_>, own: &PolicyView) -> Sheet {
     let facts = html! {
         dl.facts {
             @match &settings.store {
-                Some(store) => (fact("Backups", format!("To the store {store}, {}", schedule(settings)))),
+                Some(store) => {
+                    (fact("Backups", format!("To the store {store}, {}", schedule(settings))))
+                    @if view.extra.backup_stores.iter().any(|own| own.name == *store && own.clients.is_empty()) {
+                        (fact("Store", "No connected client has a store of this name."))
+                    }
+                }
                 None => (fact("Snapshots", capital(&schedule(settings)))),
             }
             (fact("Kept of each volume", retention(settings)))
@@ -70,6 +75,7 @@ pub fn policy(seen: &Seen<'_>, own: &PolicyView) -> Sheet {
                     Verification::Off => "Nothing",
                 }))
             }
+            @if let Some(error) = &own.error { (fact("Problem", crate::message::linked(seen, &sentence(error)))) }
             @if let Some(label) = &settings.label { (fact("Label", label)) }
             @if let Some(last_s) = policy.last_run_s { (fact("Last run", date(last_s))) }
             @if !policy.is_paused && policy.next_run_s > 0 { (fact("Next run", date(policy.next_run_s))) }

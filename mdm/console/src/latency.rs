@@ -1,21 +1,20 @@
 //! The panels that show where the time of requests goes.
 
 use maud::{Html, html};
-use mdm_api::command::SystemView;
 use mdm_api::latency::{DiskTimes, Explanation};
 use mdm_api::text::milliseconds;
 use mdm_api::usage::BOUNDS_US;
 use mdm_view::cells::cell;
 
-use crate::links;
+use crate::seen::Seen;
 use crate::widgets::{percent, plain_panel};
 use crate::words::number;
 
 /// Reads and writes are the columns, so that the table fits a phone.
-pub fn of_volume(view: &SystemView, found: &Explanation) -> Html {
+pub fn of_volume(seen: &Seen<'_>, found: &Explanation) -> Html {
     let rows = mdm_view::latency::rows(found);
     let body = html! {
-        p { (links::linked(view, &found.message)) }
+        p { (crate::message::linked(seen, &found.message)) }
         @if !rows.is_empty() {
             table {
                 thead { tr {

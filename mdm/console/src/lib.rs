@@ -10,7 +10,10 @@
 //! latter; `maud` writes out whatever users have typed as text.
 
 mod activity;
+mod backups;
+mod cell;
 mod chart;
+mod estimate;
 mod form;
 mod frame;
 mod hardware;
@@ -22,26 +25,29 @@ mod links;
 mod list;
 mod login;
 mod manual;
+mod message;
 mod mutes;
 mod object;
 mod offers;
 mod overview;
 mod page;
+mod places;
 mod remedies;
 mod replication;
 mod search;
 mod seen;
 mod settings;
 mod storage;
+#[cfg(test)]
+mod testing;
 mod volume;
 mod widgets;
 mod words;
 
 use maud::html;
 use mdm_api::advice::Advice;
-use mdm_api::verbs::Verb;
 
-pub use form::{Typed, Why, typed};
+pub use form::{Stage, Typed, Why, typed};
 pub use frame::{message, waiting};
 pub use login::{Wanted, login};
 pub use manual::ManualFile;
@@ -62,14 +68,9 @@ pub fn show(page: &Page, seen: &Seen<'_>) -> String {
         Page::Search { text } => search::content(seen, text),
         Page::List(listing) => seen.refusal(listing.noun).unwrap_or_else(|| list::content(seen, listing)),
         Page::Object { noun, id, range } => object::content(seen, noun, id, *range),
-        Page::Form { verb, given } => form::content(seen, verb, given, None),
+        Page::Form { verb, given, stage } => form::content(seen, verb, given, stage),
     };
     frame::page(seen, page, content)
-}
-
-/// A form that was refused, with what was typed, and why.
-pub fn refused(verb: &'static Verb, typed: &Typed, why: &Why, seen: &Seen<'_>) -> String {
-    frame::page(seen, &Page::Form { verb, given: typed.clone() }, form::content(seen, verb, typed, Some(why)))
 }
 
 /// A join token or another secret that was just created.

@@ -3,44 +3,46 @@
 use std::cmp::Ordering;
 
 use maud::{Html, html};
-use mdm_api::command::SystemView;
-use mdm_view::cells::cell;
+use mdm_api::error::CommandError;
+use mdm_api::ids::VolumeId;
+use mdm_api::verbs::{self, Argument, Values};
 use mdm_view::hosts::{Host, hosts};
 use mdm_view::rows::Row;
-use serde_json::Value;
+use mdm_view::selection;
 
+use crate::cell::{text, title, value};
 use crate::form::Typed;
 use crate::frame::Content;
 use crate::seen::Seen;
-use crate::widgets::{Tone, bar, creation, percent, tag};
-use crate::{host, links, words};
+use crate::widgets::{Tone, creation, notice, percent};
+use crate::{backups, host, links, words};
 
 /// Rows on a page.
 const PAGE: usize = 50;
-/// Fields by which a list can be narrowed to one object, with its kind.
-const FILTERS: [(&str, &str); 4] =
-    [("storage_pool", "storage-pool"), ("sds", "sds"), ("mapped_to", "sdc"), ("taken_of", "volume")];
+/// A filter offers at most so many objects. Beyond that a name is typed.
+const OFFERED: usize = 500;
 
 /// How a kind of objects is listed unless the user chooses otherwise.
 struct Usual {
     /// The most important first: narrow screens leave out the later ones. None: all.
     columns: &'static [&'static str],
     sort: &'static str,
-    filters: &'static [&'static str],
     /// Noun and verb of what can be done with several rows.
     together: &'static [(&'static str, &'static str)],
 }
 
 fn usual(noun: &str) -> Usual {
-    let usual = |columns, sort, filters, together| Usual { columns, sort, filters, together };
+    let usual = |columns, sort, together| Usual { columns, sort, together };
     match noun {
         "volume" => usual(
             &[
                 "name",
+                "state",
                 "size_bytes",
-                "requests",
-                "mapped_to",
                 "used_percent",
+                "mapped_to",
+                "with_snapshots_bytes",
+                "requests",
                 "full_percent",
                 "containers",
                 "vm",
@@ -49,61 +51,47 @@ fn usual(noun: &str) -> Usual {
                 "project",
             ],
             "name",
-            &["storage_pool", "mapped_to"],
             &[("snapshot", "add"), ("volume", "map"), ("volume", "unmap"), ("volume", "remove")],
         ),
         "snapshot" => usual(
-            &["name", "taken_of", "frees_bytes", "created_s", "mapped_to"],
+            &["name", "taken_of", "created_s", "frees_bytes", "mapped_to"],
             "-created_s",
-            &[],
             &[("snapshot", "remove")],
         ),
         "protection" => usual(
             &["volume", "state", "backup_s", "recovery_point_s", "verified_backup_s", "snapshot_s", "policies"],
             "volume",
-            &["state"],
             &[],
         ),
-        "backup" => usual(
-            &["id", "state", "created_s", "store", "set", "size_bytes", "container_name"],
-            "-created_s",
-            &["volume", "store", "state"],
-            &[],
-        ),
+        "backup" => {
+            usual(&["id", "state", "created_s", "store", "set", "size_bytes", "container_name"], "-created_s", &[])
+        }
         "backup-store" => usual(
             &["name", "state", "size_bytes", "backups", "damaged", "free_bytes", "checked_s", "problem"],
             "name",
             &[],
-            &[],
         ),
-        "share" => usual(
-            &["name", "state", "owner", "users", "standbys", "problem"],
-            "name",
-            &["state"],
-            &[("share", "hand-over")],
-        ),
+        "share" => {
+            usual(&["name", "state", "owner", "users", "standbys", "problem"], "name", &[("share", "hand-over")])
+        }
         "trash" => usual(
             &["name", "removed_s", "data_bytes", "container_name", "expires_s", "removed_by", "project"],
             "-removed_s",
-            &["storage_pool"],
             &[("trash", "restore"), ("trash", "empty")],
         ),
         "device" => usual(
             &["name", "used_percent", "state", "size_bytes", "sds", "storage_pool", "requests"],
             "-used_percent",
-            &["storage_pool", "sds"],
             &[("device", "remove")],
         ),
         "storage-pool" => usual(
             &["name", "used_percent", "data_free_bytes", "saved_bytes", "copies", "scheme", "can_heal", "full_in_s"],
             "name",
             &[],
-            &[],
         ),
         "sds" => usual(
-            &["name", "connected", "devices", "addresses", "requests", "maintenance", "version"],
+            &["name", "connected", "maintenance", "zone", "devices", "addresses", "requests", "version"],
             "name",
-            &[],
             &[],
         ),
         "host" => usual(
@@ -120,42 +108,37 @@ fn usual(noun: &str) -> Usual {
             ],
             "name",
             &[],
-            &[],
         ),
-        "sdc" => {
-            usual(&["name", "connected", "requests", "ip", "volumes", "version"], "name", &[], &[("sdc", "remove")])
+        "sdc" => usual(&["name", "connected", "requests", "ip", "volumes", "version"], "name", &[("sdc", "remove")]),
+        "nvme-host" => {
+            usual(&["name", "connected", "requests", "paths", "volumes", "nqn"], "name", &[("nvme-host", "remove")])
         }
-        "nvme-host" => usual(
-            &["name", "connected", "requests", "paths", "volumes", "nqn"],
+        "sdt" => usual(&["name", "state", "addresses", "hosts", "volumes", "version"], "name", &[]),
+        "zone" => usual(
+            &["name", "state", "can_fail", "data_servers", "managers", "preferred", "capacity_bytes"],
             "name",
             &[],
-            &[("nvme-host", "remove")],
         ),
-        "sdt" => usual(&["name", "state", "addresses", "hosts", "volumes", "version"], "name", &[], &[]),
-        "mdm" => usual(&["name", "connected", "leader", "role", "address", "version"], "name", &[], &[]),
-        "alert" => usual(&["object", "message", "severity", "since_s", "muted_until_s"], "", &[], &[]),
-        "event" => usual(&["at_s", "object", "state", "message", "severity"], "-at_s", &[], &[]),
-        "audit" => usual(&["at_s", "action", "objects", "account", "result", "detail"], "-at_s", &[], &[]),
+        "mdm" => usual(&["name", "connected", "leader", "role", "address", "version"], "name", &[]),
+        "alert" => usual(&["object", "message", "severity", "since_s", "muted_until_s"], "", &[]),
+        "event" => usual(&["at_s", "object", "state", "message", "severity"], "-at_s", &[]),
+        "audit" => usual(&["at_s", "action", "objects", "account", "result", "detail"], "-at_s", &[]),
         "join-token" => {
-            usual(&["id", "state", "for", "used_by", "expires_s"], "-created_s", &[], &[("join-token", "remove")])
+            usual(&["for", "state", "made_by", "used_by", "expires_s"], "-created_s", &[("join-token", "remove")])
         }
         "job" => usual(
             &["kind", "volume", "state", "done_percent", "created_s", "target", "detail"],
             "-created_s",
-            &[],
             &[("job", "cancel")],
         ),
-        "policy" => usual(
-            &["name", "schedule", "state", "kind", "volume_count", "keep", "store", "next_run_s"],
-            "name",
-            &[],
-            &[],
-        ),
-        "replication" => usual(&["name", "state", "age_s", "role", "peer", "rpo_s", "volumes"], "name", &[], &[]),
-        "peer" => usual(&["name", "connected", "addresses", "groups", "problem"], "name", &[], &[]),
-        "user" => usual(&["name", "role", "project"], "name", &[], &[]),
-        "project" => usual(&["name", "size_bytes", "max_size_bytes", "volumes", "max_volumes"], "name", &[], &[]),
-        _ => usual(&[], "name", &[], &[]),
+        "policy" => {
+            usual(&["name", "schedule", "state", "kind", "volume_count", "keep", "store", "next_run_s"], "name", &[])
+        }
+        "replication" => usual(&["name", "state", "age_s", "role", "peer", "rpo_s", "volumes"], "name", &[]),
+        "peer" => usual(&["name", "connected", "addresses", "groups", "problem"], "name", &[]),
+        "user" => usual(&["name", "role", "project"], "name", &[]),
+        "project" => usual(&["name", "size_bytes", "max_size_bytes", "volumes", "max_volumes"], "name", &[]),
+        _ => usual(&[], "name", &[]),
     }
 }
 
@@ -170,7 +153,7 @@ pub struct Listing {
     pub number: usize,
     /// A field; after a minus sign, downwards.
     sort: String,
-    /// Fields of [`FILTERS`], each with the name that it must have.
+    /// Arguments of the verb `list`, with their values.
     filters: Vec<(&'static str, String)>,
     /// None: the usual ones.
     columns: Vec<String>,
@@ -184,7 +167,7 @@ impl Listing {
             find: text("find").unwrap_or_default().to_owned(),
             number: text("page").and_then(|number| number.parse().ok()).unwrap_or_default(),
             sort: text("sort").unwrap_or(usual(noun).sort).to_owned(),
-            filters: FILTERS.into_iter().filter_map(|(key, _)| Some((key, text(key)?.to_owned()))).collect(),
+            filters: filters_of(noun).filter_map(|own| Some((own.name, text(own.name)?.to_owned()))).collect(),
             columns: keys(given.texts("column")),
         }
     }
@@ -211,28 +194,31 @@ impl Listing {
         format!("{}?{}&page={number}", links::list(self.noun), links::query(pairs))
     }
 
-    /// The rows that pass its filters, in its order.
-    fn select(&self, mut rows: Vec<Row>) -> Vec<Row> {
-        let wanted = self.find.to_lowercase();
-        let has_text = |row: &Row| {
-            row.0.iter().any(|(key, value)| !value.is_number() && cell(key, value).to_lowercase().contains(&wanted))
+    /// The rows that pass its filters and show the text that is to be found, in its order.
+    fn select(&self, seen: &Seen<'_>, noun: &str, rows: Vec<Row>, columns: &[&str]) -> Result<Vec<Row>, CommandError> {
+        let mut values = Values::default();
+        self.filters.iter().for_each(|(name, text)| values.set(name, text.clone()));
+        let (mut rows, wanted) = (selection::select(seen.view, noun, &values, rows)?, self.find.to_lowercase());
+        let shows = |row: &Row| {
+            let mut texts = columns
+                .iter()
+                .map(|key| if *key == "name" { title(seen, noun, row) } else { text(key, row.field(key)) });
+            texts.any(|text| text.to_lowercase().contains(&wanted))
         };
-        let has = |value: &Value, name: &str| {
-            value == name || value.as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name))
-        };
-        rows.retain(|row| {
-            self.filters.iter().all(|(key, name)| has(field(row, key), name)) && (wanted.is_empty() || has_text(row))
-        });
-        let (key, is_downwards) = self.sort.strip_prefix('-').map_or((self.sort.as_str(), false), |key| (key, true));
-        rows.sort_by_cached_key(|row| match field(row, key) {
-            Value::Number(number) => (number.as_u64().unwrap_or_default(), String::new()),
-            other => (0, natural(&cell(key, other))),
-        });
-        if is_downwards {
-            rows.reverse();
+        rows.retain(|row| wanted.is_empty() || shows(row));
+        if columns.is_empty() || self.sort.is_empty() {
+            return Ok(rows);
         }
-        rows
+        selection::sort(&mut rows, &self.sort).map(|()| rows)
     }
+}
+
+/// The filters that `scli` has for this list.
+fn filters_of(noun: &str) -> impl Iterator<Item = &'static Argument> {
+    let arguments = verbs::find(noun, "list")
+        .filter(|_| !["event", "audit"].contains(&noun))
+        .map_or(&[][..], |verb| verb.arguments);
+    arguments.iter().filter(|argument| argument.name != "sort")
 }
 
 /// Only what can be the key of a field, since it goes into a cookie.
@@ -243,29 +229,12 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<String> {
     texts.filter(is_key).take(32).map(str::to_owned).collect()
 }
 
-/// A text that sorts as people expect: `disk9` before `Disk10`.
-fn natural(text: &str) -> String {
-    let runs = text
-        .as_bytes()
-        .chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit())
-        .map(String::from_utf8_lossy);
-    runs.map(|run| {
-        if run.starts_with(|sign: char| sign.is_ascii_digit()) { format!("{run:0>20}") } else { run.to_lowercase() }
-    })
-    .collect()
-}
-
-pub fn field<'a>(row: &'a Row, key: &str) -> &'a Value {
-    row.0.iter().find(|(own, _)| *own == key).map_or(&Value::Null, |(_, value)| value)
-}
-
 /// Adds the fields that people sort by and `scli` leaves to arithmetic.
 fn derive(noun: &str, row: &mut Row) {
-    let number = |key| field(row, key).as_u64();
+    let number = |key| row.field(key).as_u64();
     let or_zero = |key| number(key).unwrap_or_default();
     let used = match noun {
-        "volume" => Some(percent(or_zero("own_bytes") + or_zero("shared_bytes"), or_zero("size_bytes"))),
-        "device" => Some(percent(or_zero("used_bytes"), or_zero("size_bytes"))),
+        "volume" | "device" => Some(percent(or_zero("used_bytes"), or_zero("size_bytes"))),
         "storage-pool" => Some(percent(
             or_zero("data_capacity_bytes").saturating_sub(or_zero("data_free_bytes")),
             or_zero("data_capacity_bytes"),
@@ -275,45 +244,6 @@ fn derive(noun: &str, row: &mut Row) {
     let requests = number("read_iops").map(|reads| reads + or_zero("write_iops"));
     let derived = [("used_percent", used), ("requests", requests)];
     row.0.extend(derived.into_iter().filter_map(|(key, value)| Some((key, value?.into()))));
-}
-
-/// What a field says, with links to the objects that it names.
-pub fn value(view: &SystemView, key: &str, value: &Value) -> Html {
-    let noun = match key {
-        "sds" | "storage_pool" | "protection_domain" | "fault_set" => key.replace('_', "-"),
-        "mapped_to" | "runner" => "sdc".to_owned(),
-        "policies" => "policy".to_owned(),
-        "peer" | "replication" => key.to_owned(),
-        "groups" => "replication".to_owned(),
-        "temporary_for_job" => "job".to_owned(),
-        "taken_of" | "volume" | "volumes" | "test_clones" => "volume".to_owned(),
-        _ => String::new(),
-    };
-    match (key, value) {
-        ("connected", Value::Bool(true)) => tag((Tone::Good, "Yes")),
-        ("connected", Value::Bool(false)) => tag((Tone::Bad, "No")),
-        ("state", Value::String(state)) if ["failed", "offline", "unavailable"].contains(&state.as_str()) => {
-            tag((Tone::Bad, state))
-        }
-        ("state", Value::String(state)) => match host::tone(state) {
-            Some(tone) => tag((tone, &words::capital(state))),
-            None => html! { (cell(key, value)) },
-        },
-        ("used_percent", _) | ("full_percent", Value::Number(_)) => {
-            html! { span.gauge { (bar(value.as_u64().unwrap_or_default(), None)) (value) " %" } }
-        }
-        ("requests", _) => html! { (words::number(value.as_u64().unwrap_or_default())) },
-        ("object" | "objects" | "message" | "remedy", _) => links::linked(view, &cell(key, value)),
-        (_, Value::String(name)) if !noun.is_empty() => links::named(view, &noun, name),
-        (_, Value::Array(all)) if !noun.is_empty() && !all.is_empty() => html! {
-            @for (place, one) in all.iter().enumerate().take(3) {
-                @if place > 0 { ", " }
-                (links::named(view, &noun, [one, &one["sdc"], &one["name"]].into_iter().find_map(Value::as_str).unwrap_or("-")))
-            }
-            @if all.len() > 3 { " and " (all.len() - 3) " more" }
-        },
-        _ => html! { (cell(key, value)) },
-    }
 }
 
 pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
@@ -328,7 +258,10 @@ pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
     rows.iter_mut().for_each(|row| derive(noun, row));
     let all: Vec<&'static str> = rows.first().into_iter().flat_map(|row| row.0.iter().map(|(key, _)| *key)).collect();
     let columns = columns(listing, &usual, &all, &rows);
-    let rows = listing.select(rows);
+    let (rows, refusal) = match listing.select(seen, shown_as, rows, &columns) {
+        Ok(rows) => (rows, html! {}),
+        Err(error) => (Vec::new(), notice(Tone::Bad, &html! { (error.message) "." })),
+    };
     let number = listing.number.min(rows.len().saturating_sub(1) / PAGE);
     let shown = &rows[number * PAGE..rows.len().min((number + 1) * PAGE)];
     let pages = html! {
@@ -349,7 +282,10 @@ pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
     } else {
         creation(seen, noun, "add", &[], "main")
     };
-    let mut parts = vec![filters(seen, listing, &usual, &all, &columns), table, pages];
+    let mut parts = vec![filters(seen, listing, &all, &columns), refusal, table, pages];
+    if noun == "backup-store" || noun == "backup" && seen.view.extra.backup_stores.is_empty() {
+        parts.push(html! { div.stack { (backups::how_to_add_a_store()) } });
+    }
     if noun == "peer" {
         parts.push(html! { p.quiet { "A peer needs a certificate file, so add and change it with " code { "scli peer" } "." } });
     }
@@ -365,28 +301,21 @@ fn columns(listing: &Listing, usual: &Usual, all: &[&'static str], rows: &[Row])
         _ if *place == 0 => true,
         [] => {
             (usual.columns.contains(key) || usual.columns.is_empty() && *key != "id")
-                && rows.iter().any(|row| !field(row, key).is_null())
+                && rows.iter().any(|row| !row.field(key).is_null())
         }
         chosen => chosen.iter().any(|chosen| chosen == key),
     };
     ordered.into_iter().enumerate().filter(is_shown).map(|(_, key)| key).collect()
 }
 
-fn filters(seen: &Seen<'_>, listing: &Listing, usual: &Usual, all: &[&str], columns: &[&str]) -> Html {
+fn filters(seen: &Seen<'_>, listing: &Listing, all: &[&str], columns: &[&str]) -> Html {
     let chosen = |key: &str| listing.filters.iter().find(|(own, _)| *own == key).map(|(_, name)| name.as_str());
     html! {
         div.row {
             form.filters.row role="search" aria-label=(words::several(listing.noun)) {
                 input type="search" name="find" value=(listing.find) aria-label="Filter" placeholder="Filter by any text";
                 input type="hidden" name="sort" value=(listing.sort);
-                @for (key, noun) in FILTERS.into_iter().filter(|(key, _)| usual.filters.contains(key) || chosen(key).is_some()) {
-                    label { (words::field(key)) " " select name=(key) {
-                        option value="" { "All" }
-                        @for (_, name) in links::names(seen.view, noun).filter(|(_, name)| noun != "volume" || chosen(key) == Some(name)) {
-                            option selected[chosen(key) == Some(name)] { (name) }
-                        }
-                    } }
-                }
+                @for argument in filters_of(listing.noun) { (filter(seen, listing.noun, argument, chosen(argument.name))) }
                 button.unscripted { "Filter" }
             }
             @if all.len() > 3 {
@@ -403,10 +332,34 @@ fn filters(seen: &Seen<'_>, listing: &Listing, usual: &Usual, all: &[&str], colu
     }
 }
 
+fn filter(seen: &Seen<'_>, noun: &str, argument: &Argument, chosen: Option<&str>) -> Html {
+    let (view, name) = (seen.view, argument.name);
+    let of = match name {
+        "host" if ["sds", "device"].contains(&noun) => "host",
+        "host" => "sdc",
+        name => name,
+    };
+    let is_offered = |(id, _): &links::Named<'_>| {
+        of != "volume" || view.volume(VolumeId(*id)).is_some_and(|own| own.snapshot_origin().is_none())
+    };
+    let all = links::all(view, of).map(|all| Vec::from_iter(all.filter(is_offered).take(OFFERED + 1)));
+    let is_chosen = |(id, name): &links::Named<'_>| chosen == Some(name) || chosen.and_then(links::id_of) == Some(*id);
+    html! {
+        @match all.filter(|all| all.len() <= OFFERED && (chosen.is_none() || all.iter().any(is_chosen))) {
+            Some(all) if all.is_empty() => {}
+            Some(all) => label { (words::field(name)) " " select name=(name) {
+                option value="" { "All" }
+                @for one in &all { option value=(links::id_text(one.0)) selected[is_chosen(one)] { (one.1) } }
+            } },
+            None => label { (words::field(name)) " " input name=(name) value=[chosen] size="10" placeholder=[(name == "label").then_some("key=value")]; },
+        }
+    }
+}
+
 fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], rows: &[Row]) -> Html {
     let together: Vec<_> = usual.together.iter().filter_map(|(noun, verb)| seen.may(noun, verb)).collect();
     let is_number =
-        |key: &str| key != "used_percent" && !key.ends_with("_s") && rows.iter().any(|row| field(row, key).is_number());
+        |key: &str| key != "used_percent" && !key.ends_with("_s") && rows.iter().any(|row| row.field(key).is_number());
     let class = |place: usize| {
         // Columns that the user has chosen are never left out.
         let width = match place.cmp(&4) {
@@ -420,7 +373,7 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
     html! {
         form.list {
             div.panel tabindex="0" role="region" aria-label={ "List of " (words::several(listing.noun).to_lowercase()) } {
-                table {
+                table.stacked {
                     thead { tr {
                         @if !together.is_empty() { td.pick { input.all.scripted type="checkbox" aria-label="Select all on this page"; } }
                         @for (key, class) in columns.iter().zip(&classes) {
@@ -433,24 +386,25 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                     } }
                     tbody {
                         @for row in rows {
-                            @let (id, name) = (row.text("id"), cell(columns[0], field(row, columns[0])));
-                            @let noun = field(row, "processes").as_u64().map_or(listing.noun, |count| host::noun(count as usize));
+                            @let id = row.text("id");
+                            @let name = if columns[0] == "name" { title(seen, listing.noun, row) } else { text(columns[0], row.field(columns[0])) };
+                            @let noun = row.field("processes").as_u64().map_or(listing.noun, |count| host::noun(count as usize));
                             tr data-key=[id] {
-                                @if !together.is_empty() { td.pick { input type="checkbox" name="selected" value=[id] aria-label={ "Select " (name) }; } }
+                                @if !together.is_empty() { td.pick { input type="checkbox" name="selected" value=[id] aria-label={ "Select " (name) }; a.to-actions href="#actions" { "To the actions" } } }
                                 th scope="row" {
                                     @match id {
                                         Some(id) if noun == "backup" => @match seen.may("backup", "restore") {
                                             Some(verb) => a href={ (links::form_for(verb, id)) "&" (links::query(row.text("store").map(|store| ("from", store)))) } { (id) },
                                             None => (id),
                                         },
-                                        Some(id) => a href=(links::show(if noun == "protection" { "volume" } else { noun }, id)) { (if name == "-" { id } else { &name }) },
-                                        None => (value(seen.view, columns[0], field(row, columns[0]))),
+                                        Some(id) => a href=(links::show(if noun == "protection" { "volume" } else { noun }, id)) { (name) },
+                                        None => (value(seen, row, columns[0])),
                                     }
                                 }
                                 @for (key, class) in columns.iter().zip(&classes).skip(1) {
-                                    td class=(class) {
-                                        (value(seen.view, key, field(row, key)))
-                                        @if let ("alert", "message", Some(code)) = (listing.noun, *key, row.text("code")) { p { (crate::manual::alert(code)) } }
+                                    td class=(class) data-title=(words::field(key)) data-empty[text(key, row.field(key)) == "-"] {
+                                        (value(seen, row, key))
+                                        @if (listing.noun, *key) == ("alert", "message") { (of_alert(seen, row)) }
                                     }
                                 }
                             }
@@ -459,7 +413,7 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                 }
             }
             @if !together.is_empty() {
-                div.selected.panel.row {
+                div.selected.panel.row #actions tabindex="-1" role="group" aria-label="Actions for the selected rows" {
                     b { span.count {} " selected" }
                     @for verb in together { button.danger[words::takes_away(verb)] formaction=(links::form(verb)) { (words::button(verb)) } }
                     button.bare type="reset" { "Clear" }
@@ -469,27 +423,38 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
     }
 }
 
+fn of_alert(seen: &Seen<'_>, row: &Row) -> Html {
+    let found = seen
+        .view
+        .alerts
+        .iter()
+        .find(|own| row.text("code") == Some(&own.code) && row.text("object") == Some(&own.object));
+    html! { @if let Some(alert) = found { p { (crate::manual::alert(&alert.code)) } (crate::mutes::line(seen, alert)) } }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
     use crate::form::typed;
-
-    fn names(query: &str) -> Vec<String> {
-        let row = |name: &str, size: u64, pool: &str| {
-            Row(vec![("name", json!(name)), ("size_bytes", json!(size)), ("storage_pool", json!(pool))])
-        };
-        let rows = vec![row("Disk10", 900, "a"), row("disk9", 1 << 30, "b"), row("other", 2 << 20, "a")];
-        let selected = Listing::of("volume", &typed(query.as_bytes())).select(rows);
-        selected.iter().map(|row| row.text("name").unwrap().to_owned()).collect()
-    }
+    use crate::testing::{as_administrator, system};
 
     #[test]
-    fn rows_are_filtered_and_sorted_as_people_expect() {
-        assert_eq!(names(""), ["disk9", "Disk10", "other"]);
-        assert_eq!(names("sort=-size_bytes"), ["disk9", "other", "Disk10"]);
-        assert_eq!(names("find=+DISK&storage_pool=a"), ["Disk10"]);
+    fn the_text_filter_matches_what_is_shown_and_nothing_else() {
+        let names = |query: &str| {
+            let row = |id: &str, name: &str, size: u64| {
+                Row(vec![("id", json!(id)), ("name", json!(name)), ("size_bytes", json!(size))])
+            };
+            let rows = vec![row("27a", "Disk10", 900), row("27b", "disk27", 1 << 30), row("27c", "other", 2 << 20)];
+            let listing = Listing::of("volume", &typed(query.as_bytes()));
+            let found =
+                as_administrator(&system(), |seen| listing.select(seen, "volume", rows, &["name", "size_bytes"]))
+                    .unwrap();
+            Vec::from_iter(found.iter().map(|row| row.text("name").unwrap().to_owned()))
+        };
+        assert_eq!(names("find=+DISK&sort=-size_bytes"), ["disk27", "Disk10"]);
+        assert_eq!([names("find=27"), names("find=1+GiB")], [["disk27"], ["disk27"]]);
     }
 
     #[test]

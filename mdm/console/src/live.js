@@ -75,6 +75,9 @@ async function tick() {
 }
 setTimeout(tick, PERIOD_MS);
 
+// A form that the browser has kept would count as sent already.
+addEventListener("pageshow", ({ persisted }) => persisted && document.querySelector("[name=once]") && location.reload());
+
 document.addEventListener("input", ({ target }) => {
   if (target.form?.matches(".filters")) {
     history.replaceState(null, "", `?${new URLSearchParams(new FormData(target.form))}`);

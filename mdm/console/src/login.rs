@@ -19,23 +19,22 @@ pub struct Wanted {
     to: String,
     /// What was typed into the form at that path, if it was sent.
     typed: Option<Typed>,
+    /// The account of the last attempt.
+    user: String,
 }
 
 impl Wanted {
-    /// A form that was sent. Passwords are no arguments of its verb, and are not kept.
+    /// A form that was sent. Its passwords are not kept.
     pub fn form(verb: &Verb, typed: &Typed) -> Self {
-        let is_argument = |name: &str| {
-            name == "seen" || verb.arguments.iter().any(|argument| argument.name == name.trim_end_matches("-unit"))
-        };
-        let kept = typed.0.iter().filter(|(name, _)| is_argument(name)).cloned().collect();
-        Self { to: format!("/do/{}/{}", verb.noun, verb.verb), typed: Some(Typed(kept)) }
+        Self { to: format!("/do/{}/{}", verb.noun, verb.verb), typed: Some(typed.kept(verb)), user: String::new() }
     }
 
     /// What the address of the login page or its form says.
     pub fn read(login: &Typed) -> Self {
         let field = |(name, value): &(String, String)| Some((name.strip_prefix(TYPED)?.to_owned(), value.clone()));
         let typed = login.text("sent").map(|_| Typed(login.0.iter().filter_map(field).collect()));
-        Self { to: login.text("to").unwrap_or_default().to_owned(), typed }
+        let text = |name| login.text(name).unwrap_or_default().to_owned();
+        Self { to: text("to"), typed, user: text("user") }
     }
 
     /// The URL of the login page that then returns to the given page.
@@ -56,7 +55,7 @@ impl Wanted {
     pub fn sent(self) -> Result<(&'static Verb, Typed), Self> {
         match (self.page(), self.typed) {
             (Some(Page::Form { verb, .. }), Some(typed)) => Ok((verb, typed)),
-            (_, typed) => Err(Self { to: self.to, typed }),
+            (_, typed) => Err(Self { to: self.to, typed, user: self.user }),
         }
     }
 
@@ -88,10 +87,10 @@ pub fn login(why: Option<&str>, wanted: &Wanted) -> String {
             }
             form.form.panel method="post" action="/console/login" {
                 (wanted.fields())
-                div.field { label for="user" { "Account" } input #user name="user" autocomplete="username" required autofocus; }
+                div.field { label for="user" { "Account" } input #user name="user" value=(wanted.user) autocomplete="username" required autofocus[wanted.user.is_empty()]; }
                 div.field {
                     label for="password" { "Password" }
-                    input #password name="password" type="password" autocomplete="current-password" required;
+                    input #password name="password" type="password" autocomplete="current-password" required autofocus[!wanted.user.is_empty()];
                 }
                 button.main { "Log in" }
             }
@@ -137,7 +136,7 @@ mod tests {
         let Err(wanted) = wanted.sent() else { panic!("nothing was sent") };
         assert_eq!(wanted.address(), "/console/list/volume?find=a%26b&page=2");
         for to in ["", "//evil.example", "https://evil.example", ".evil.example", "/logout"] {
-            assert_eq!(Wanted { to: to.to_owned(), typed: None }.address(), "/console", "{to}");
+            assert_eq!(Wanted { to: to.to_owned(), ..Wanted::default() }.address(), "/console", "{to}");
         }
     }
 }

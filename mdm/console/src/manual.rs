@@ -52,6 +52,11 @@ pub fn first_page() -> Html {
     html! { a href={ "/console" (ManualFile::FIRST_PAGE) } { "Manual" } }
 }
 
+/// A link to a page of it.
+pub fn page(path: &str, text: &str) -> Html {
+    html! { a href={ "/console" (ROOT) (path) } { (text) } }
+}
+
 /// The link to the entry of an alert in docs/reference/alerts.md. `tests/tidy` checks that each code has a heading there.
 pub fn alert(code: &str) -> Html {
     html! { a href={ "/console" (ROOT) "reference/alerts.html#" (code) } { "Help for " code { (code) } } }

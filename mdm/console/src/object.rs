@@ -1,19 +1,19 @@
 //! The page of one object: its alerts, what matters about its kind, its charts, its actions, and last all its fields.
 
 use maud::{Html, html};
-use mdm_api::ids::SdsId;
-use mdm_api::verbs::VERBS;
+use mdm_api::ids::{FaultSetId, SdsId, ZoneId};
+use mdm_api::verbs::{self, VERBS};
 use mdm_view::hosts;
 
+use crate::cell::value;
 use crate::chart::performance;
 use crate::frame::Content;
 use crate::history::Range;
-use crate::list::value;
 use crate::offers::applies;
 use crate::page::is_action;
 use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel, problems, tag};
-use crate::{hardware, host, jobs, links, replication, volume, words};
+use crate::{hardware, host, jobs, links, places, replication, volume, words};
 
 /// What a kind of object has of its own.
 #[derive(Default)]
@@ -45,6 +45,11 @@ fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
             view.storage_pools.iter().find(|one| one.pool.id.0 == id).map(|one| hardware::pool(seen, one))
         }
         "sdc" | "nvme-host" => view.sdcs.iter().find(|one| one.sdc.id.0 == id).map(|one| hardware::client(seen, one)),
+        "zone" => Some(places::zone(seen, ZoneId(id))),
+        "fault-set" => Some(places::fault_set(seen, FaultSetId(id))),
+        "sdt" => {
+            view.nvme.targets.iter().find(|one| one.target.id.0 == id).map(|one| hardware::target(seen, &one.target))
+        }
         "job" => view.jobs.iter().find(|one| one.id.0 == id).map(|one| jobs::job(seen, one)),
         "replication" => {
             view.replication.groups.iter().find(|one| one.group.id.0 == id).map(|one| replication::sheet(seen, one))
@@ -65,6 +70,9 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
         "sdc" if links::find(seen.view, "nvme-host", id).is_some() => "nvme-host",
         noun => noun,
     };
+    if let Some(refusal) = seen.refusal(noun) {
+        return refusal;
+    }
     let (row, number) =
         (seen.rows(noun).into_iter().find(|row| row.text("id") == Some(id)), u64::from_str_radix(id, 16));
     let (Some(row), Ok(number)) = (row, number) else {
@@ -72,7 +80,8 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
         return Content::new("Not found", vec![gone]);
     };
     let own = sheet(seen, noun, number);
-    let details = html! { dl.facts.fields { @for (key, shown) in &row.0 { (fact(&words::field(key), value(seen.view, key, shown))) } } };
+    let details =
+        html! { dl.facts.fields { @for (key, _) in &row.0 { (fact(&words::field(key), value(seen, &row, key))) } } };
     let details = match &own {
         Some(own) if !own.parts.is_empty() => html! { details.panel { summary { "All fields" } (details) } },
         _ => plain_panel("Fields", &details),
@@ -86,17 +95,22 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
     });
     let volume = seen.view.volumes.iter().find(|one| noun == "volume" && one.id.0 == number);
     let verbs = verbs.filter(|verb| volume.is_none_or(|volume| applies(seen, volume, verb.verb)));
+    let is_snapshot = volume.is_some_and(|volume| volume.snapshot_origin().is_some());
+    let verbs = verbs
+        .map(|verb| verbs::find("snapshot", "remove").filter(|_| is_snapshot && verb.verb == "remove").unwrap_or(verb));
     let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();
-    let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(verbs))) } };
+    let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(seen, verbs))) } };
     let host = if noun == "host" { hosts::of(seen.view, SdsId(number)) } else { None };
     let ids = host.map_or(vec![number], |host| host.processes().iter().map(|sds| sds.id.0).collect());
     let mut parts =
-        vec![problems(seen, 5, |alert| ids.iter().any(|id| links::mentions(seen.view, &alert.object, *id)))];
+        vec![problems(seen, 5, |alert| ids.iter().any(|id| crate::message::mentions(seen.view, &alert.object, *id)))];
     let is_generic = own.parts.is_empty();
     parts.extend(own.parts);
     parts.extend([performance(seen, range, own.chart_note), own.below]);
     parts.extend(if is_generic { [details, actions] } else { [actions, details] });
     let crumbs = own.above.into_iter().collect();
-    let title = own.title.as_deref().or(row.text("name")).unwrap_or(id);
-    Content { crumbs, state: own.state, tools: own.tools, ..Content::new(title, parts) }
+    let named = links::find(seen.view, noun, id).map(|(_, name)| name.into_owned());
+    let title =
+        own.title.or(named).or(row.text("name").map(str::to_owned)).unwrap_or_else(|| words::capital(words::one(noun)));
+    Content { crumbs, state: own.state, tools: own.tools, ..Content::new(&title, parts) }
 }

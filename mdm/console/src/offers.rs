@@ -13,13 +13,13 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
     match verb {
         "add" | "clone" => allows(Use::Snapshot),
         "restore" => {
-            let origin = volume.origin.and_then(|origin| crate::links::record(view, origin.volume));
+            let origin = volume.origin.and_then(|origin| view.volume(origin.volume));
             let takes_it =
                 |origin: &Volume| origin.vtree == volume.vtree && view.allows(origin, Use::Overwrite, seen.now_s);
             allows(Use::RestoreFrom) && origin.is_none_or(takes_it)
         }
         "flatten" => {
-            let is_copy = volume.is_copy(|id| crate::links::record(view, id));
+            let is_copy = volume.is_copy(|id| view.volume(id));
             let is_no_child = |other: &Volume| other.origin.is_none_or(|origin| origin.volume != volume.id);
             allows(Use::Flatten) && is_copy && tree.any(|other| other.id != volume.id && is_no_child(other))
         }
@@ -36,6 +36,7 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
         "map" => allows(Use::Map(AccessMode::ReadOnly)),
         "set-access" => allows(Use::SetAccess(AccessMode::ReadOnly)),
         "backup" => allows(Use::Backup),
+        "attach" => allows(Use::AttachPolicy),
         "resize" => allows(Use::Resize),
         "rename" => allows(Use::Rename),
         "set-project" => allows(Use::SetProject),

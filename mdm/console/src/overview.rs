@@ -14,7 +14,8 @@ use mdm_view::status::{Safety, copying_waits_for, status};
 use crate::chart::performance;
 use crate::frame::{Content, safety};
 use crate::history::Range;
-use crate::links::{self, linked};
+use crate::links;
+use crate::message::linked;
 use crate::seen::Seen;
 use crate::widgets::{FILLING, Tone, bar, fact, icon, panel, percent, plain_panel, problems, tag};
 use crate::words::{count, number};
@@ -26,8 +27,11 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
     let view = seen.view;
     let status = status(view, &seen.answers.events);
     let (tone, word) = safety(status.safety);
-    let lead = match (status.safety, view.alerts.len()) {
+    let lead = match (status.safety, view.alerts.iter().filter(|alert| !view.is_muted(alert)).count()) {
         (Safety::Safe, _) if view.scope.is_some() => "All volumes of this project are available.".to_owned(),
+        (Safety::Safe, 0) if !view.alerts.is_empty() => {
+            "All volumes are available, and all alerts are muted.".to_owned()
+        }
         (Safety::Safe, 0) => "All volumes are available, and nothing needs attention.".to_owned(),
         (Safety::Safe, 1) => "All volumes are available. 1 alert needs attention.".to_owned(),
         (Safety::Safe, alerts) => format!("All volumes are available. {} need attention.", count(alerts, "alert")),
@@ -47,7 +51,7 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
     // These have panels of their own.
     let elsewhere = if view.scope.is_some() { &["Space"][..] } else { &["Space", "Problem", "What to do"] };
     let findings = status.findings.iter().filter(|finding| !elsewhere.contains(&finding.title.as_str()));
-    let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(view, &finding.text))) } } };
+    let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(seen, &finding.text))) } } };
     let parts = vec![
         problems(seen, SHOWN, |_| true),
         opening(view),

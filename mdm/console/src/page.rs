@@ -2,18 +2,18 @@
 
 use mdm_api::advice::{Plan, Question};
 use mdm_api::audit::AuditFilter;
-use mdm_api::command::{ObjectRef, Query, SystemView};
+use mdm_api::command::{AdminCommand, ObjectRef, Query, SystemView};
 use mdm_api::event::EventFilter;
 use mdm_api::ids::VolumeId;
+use mdm_api::model::UserRole;
 use mdm_api::places::PlacesOf;
-use mdm_api::replication::GroupChange;
+use mdm_api::replication::{GroupChange, ReplicationCommand};
 use mdm_api::usage::SYSTEM;
-use mdm_api::verbs::{self, Verb};
+use mdm_api::verbs::{self, Call, Verb};
 use mdm_view::hosts;
 
-use crate::form::{Typed, typed};
+use crate::form::{Stage, Typed, typed};
 use crate::history::Range;
-use crate::links;
 use crate::list::Listing;
 
 #[derive(Clone)]
@@ -41,6 +41,7 @@ pub enum Page {
         verb: &'static Verb,
         /// What is filled in.
         given: Typed,
+        stage: Stage,
     },
 }
 
@@ -69,7 +70,9 @@ impl Page {
             ["list", "host"] => Self::List(Listing::of("sds", &given)),
             ["list", name] => Self::List(Listing::of(noun(name)?, &given)),
             ["show", name, id] => Self::Object { noun: noun(name)?, id: id.to_owned(), range },
-            ["do", noun, name] => Self::Form { verb: verbs::find(noun, name).filter(|verb| is_action(verb))?, given },
+            ["do", noun, name] => {
+                Self::Form { verb: verbs::find(noun, name).filter(|verb| is_action(verb))?, given, stage: Stage::Open }
+            }
             _ => return None,
         })
     }
@@ -90,62 +93,32 @@ impl Page {
         listing.remember_columns(cookies)
     }
 
-    /// What it shows beside the view of the system.
-    pub fn queries(&self) -> Vec<Query> {
-        let events = Query::Events(EventFilter::default());
+    /// What it shows beside the view, as far as the user who got this view may ask for it.
+    pub fn queries(&self, view: &SystemView, role: UserRole) -> Vec<Query> {
+        let is_whole = view.scope.is_none();
+        let may_list = |noun| verbs::find(noun, "list").is_some_and(|verb| verb.is_for(role, !is_whole));
+        let of_list = |noun, query| Vec::from_iter(may_list(noun).then_some(query));
         match (self, self.noun()) {
-            (Self::Overview { .. } | Self::Activity, _) => vec![events],
-            (Self::Form { verb: verb @ Verb { noun: "replication", verb: "failover" | "test", .. }, given }, _) => {
-                let cut = given.text("cut").and_then(|number| number.parse().ok());
-                let query = |id: &str| Query::RoleChange(id.into(), GroupChange::Failover { cut, is_confirmed: false });
-                given.targets(verb).into_iter().map(query).collect()
+            (Self::Overview { .. } | Self::Activity, _) | (_, Some("event")) => {
+                of_list("event", Query::Events(EventFilter::default()))
             }
-            (Self::Form { verb, .. }, _) if verb.noun == "backup" => vec![Query::Backups],
-            (Self::Form { verb, given }, _) => {
-                let objects: Vec<ObjectRef> =
-                    given.targets(verb).into_iter().map(|id| ObjectRef(id.to_owned())).collect();
-                let plan = match (verb.noun, verb.verb) {
-                    ("device" | "sds" | "sdc" | "mdm", "remove") => Some(Plan::Remove),
-                    ("sds", "maintenance") => Some(Plan::Stop),
-                    _ => None,
-                };
-                let places = objects.first().filter(|_| verb.noun == "device" && objects.len() == 1).cloned();
-                let question = plan.filter(|_| !objects.is_empty()).map(|plan| Query::May(Question { plan, objects }));
-                question.into_iter().chain(places.map(|device| Query::Places(PlacesOf::Device(device)))).collect()
-            }
-            (Self::Object { id, .. }, Some("device")) => vec![Query::Places(PlacesOf::Device(ObjectRef(id.clone())))],
-            (Self::Object { id, .. }, Some("volume")) => vec![Query::WhySlow(ObjectRef(id.clone()))],
-            (_, Some("event")) => vec![events],
+            (Self::Search { .. }, _) | (_, Some("user")) => of_list("user", Query::Users),
+            (_, Some("backup")) => of_list("backup", Query::Backups),
+            (_, Some("audit")) => of_list("audit", Query::Audit(AuditFilter::default())),
+            (_, Some("join-token")) => of_list("join-token", Query::JoinTokens),
             (_, Some("protection")) => vec![Query::Protection],
-            (_, Some("backup")) => vec![Query::Backups],
-            (_, Some("user")) => vec![Query::Users],
-            (_, Some("audit")) => vec![Query::Audit(AuditFilter::default())],
-            (_, Some("join-token")) => vec![Query::JoinTokens],
+            (Self::Form { verb, given, .. }, _) if is_whole => questions(view, verb, given),
+            (Self::Object { id, .. }, Some("device")) if is_whole => {
+                vec![Query::Places(PlacesOf::Device(ObjectRef(id.clone())))]
+            }
+            (Self::Object { id, .. }, Some("volume")) => vec![Query::WhySlow(ObjectRef(id.clone()))],
             _ => Vec::new(),
         }
     }
 
-    /// All its queries for the user who got this view. Accounts with a project see no events.
-    pub fn queries_in(&self, view: &SystemView) -> Vec<Query> {
-        if view.scope.is_some() && matches!(self, Self::Overview { .. } | Self::Activity) {
-            return Vec::new();
-        }
-        self.queries().into_iter().chain(self.host_query(view)).collect()
-    }
-
     /// Its [chart](Self::chart) for the user who got this view. Accounts with a project see only the history of their volumes.
     pub fn chart_in(&self, view: &SystemView) -> Option<(u64, Range)> {
-        self.chart().filter(|(id, _)| view.scope.is_none() || links::record(view, VolumeId(*id)).is_some())
-    }
-
-    /// For the maintenance form of a host: whether it can be stopped. Only the view tells which data servers it has.
-    pub fn host_query(&self, view: &SystemView) -> Option<Query> {
-        let Self::Form { verb: verb @ Verb { noun: "host", verb: "maintenance", .. }, given } = self else {
-            return None;
-        };
-        let [host] = given.targets(verb)[..] else { return None };
-        // The form reports an unknown host when it is sent.
-        Some(Query::May(hosts::find(view, &host.into()).ok()?.stop_question()))
+        self.chart().filter(|(id, _)| view.scope.is_none() || view.volume(VolumeId(*id)).is_some())
     }
 
     /// The object whose history it shows.
@@ -162,13 +135,40 @@ impl Page {
     }
 }
 
+/// What the leader can tell of a form's effect with these values.
+fn questions(view: &SystemView, verb: &Verb, given: &Typed) -> Vec<Query> {
+    let objects = Vec::from_iter(given.targets(verb).into_iter().map(ObjectRef::from));
+    let places = objects.first().filter(|_| verb.noun == "device" && objects.len() == 1).cloned();
+    let may = |plan| Some(Query::May(Question { plan, objects: objects.clone() }));
+    let question = match (verb.noun, verb.verb) {
+        _ if objects.is_empty() || given.is_set("end") => None,
+        ("device" | "sds", "remove") if given.is_set("force") => may(Plan::Lose),
+        ("device" | "sds" | "sdc" | "mdm", "remove") => may(Plan::Remove),
+        ("snapshot", "remove") if objects.len() > 1 => may(Plan::Remove),
+        ("sds" | "zone", "maintenance") => may(Plan::Stop),
+        // The form reports an unknown host when it is sent.
+        ("host", "maintenance") => hosts::find(view, &objects[0]).ok().map(|host| Query::May(host.stop_question())),
+        ("replication", _) => match given.calls(verb, view).unwrap_or_default().pop() {
+            Some(Call::Change(AdminCommand::Replication(ReplicationCommand::ChangeGroup { group, change }))) => {
+                use GroupChange::{Failover, Follow, GiveBack, Test};
+                matches!(change, Failover { .. } | Follow { .. } | GiveBack { .. } | Test { .. })
+                    .then(|| Query::RoleChange(group, change))
+            }
+            _ => None,
+        },
+        _ => None,
+    };
+    question.into_iter().chain(places.map(|device| Query::Places(PlacesOf::Device(device)))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_form_of_a_restore_asks_for_the_backups_whose_set_it_shows() {
-        assert_eq!(Page::of("/do/backup/restore", "backup=db/1").unwrap().queries(), [Query::Backups]);
+        let form = Page::of("/do/backup/restore", "backup=db/1").unwrap();
+        assert_eq!(form.queries(&crate::testing::system(), UserRole::Configure), [Query::Backups]);
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
 
 #[cfg(test)]
 mod action_tests {
-    use mdm_api::verbs::{Call, VERBS, Values};
+    use mdm_api::verbs::{VERBS, Values};
 
     use super::*;
 

@@ -24,7 +24,7 @@ struct Form {
 
 fn form(remedy: Remedy) -> Option<Form> {
     let (label, verb, options) = match remedy {
-        Remedy::EndMaintenance { .. } | Remedy::EndTargetMaintenance { .. } => {
+        Remedy::EndMaintenance { .. } | Remedy::EndTargetMaintenance { .. } | Remedy::EndZoneMaintenance { .. } => {
             ("End maintenance", "maintenance", "&end=true")
         }
         Remedy::ResumeRebuild { .. } => ("Resume the rebuild", "set", "&rebuild=gentle"),

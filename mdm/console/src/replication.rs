@@ -10,13 +10,13 @@ use mdm_view::rows::{moment, span};
 use crate::links;
 use crate::object::Sheet;
 use crate::seen::Seen;
-use crate::widgets::{Tone, action, code, fact, plain_panel, tag};
+use crate::widgets::{Tone, action, fact, plain_panel, tag};
 use crate::words::{capital, sentence};
 
 pub fn sheet(seen: &Seen<'_>, own: &GroupView) -> Sheet {
     let (view, group) = (seen.view, &own.group);
     let facts = html! {
-        @for text in [&own.detail, &own.remedy].into_iter().filter(|text| !text.is_empty()) { p { (code(&sentence(text))) } }
+        @for text in [&own.detail, &own.remedy].into_iter().filter(|text| !text.is_empty()) { p { (crate::message::linked(seen, &sentence(text))) } }
         dl.facts {
             (fact("This system", capital(role(group))))
             (fact("Peer", links::to("peer", group.peer.0, peer_name(view, group))))

@@ -6,6 +6,7 @@ use maud::{Html, html};
 use mdm_api::advice::Advice;
 use mdm_api::catalogue::StoreCatalogue;
 use mdm_api::command::{QueryAnswer, SystemView};
+use mdm_api::control::Account;
 use mdm_api::event::Event;
 use mdm_api::ids::MdmId;
 use mdm_api::latency::Explanation;
@@ -13,6 +14,7 @@ use mdm_api::model::UserRole;
 use mdm_api::places::Place;
 use mdm_api::protection::Protection;
 use mdm_api::verbs::{self, Verb};
+use mdm_view::cells::cell;
 use mdm_view::rows::{self, Row};
 
 use crate::form::Typed;
@@ -56,6 +58,7 @@ pub struct Seen<'a> {
     pub view: &'a SystemView,
     /// The user's role.
     pub role: UserRole,
+    pub account: &'a Account,
     pub answers: &'a Answers,
     /// What follows the question mark of the address.
     pub query: &'a Typed,
@@ -65,6 +68,8 @@ pub struct Seen<'a> {
     pub consoles: &'a BTreeMap<MdmId, u16>,
     /// Seconds since 1970.
     pub now_s: u64,
+    /// Drawn for this page.
+    pub random: u128,
 }
 
 impl Seen<'_> {
@@ -79,6 +84,20 @@ impl Seen<'_> {
         }
     }
 
+    /// What pages call an account or a join token. The view has neither.
+    pub(crate) fn title_of(&self, noun: &str, id: &str) -> String {
+        let found =
+            self.answers.rows.iter().flatten().find(|row| row.text("id") == Some(id) || row.text("name") == Some(id));
+        match found {
+            Some(row) if noun == "join-token" => {
+                format!("for {}, by {}", cell("", row.field("for")), cell("", row.field("made_by")))
+            }
+            Some(row) => cell("", row.field("name")),
+            None if self.account.id.is_some_and(|own| own.to_string() == id) => self.account.name.clone(),
+            None => "unknown".to_owned(),
+        }
+    }
+
     /// A verb, if the user's role allows it.
     pub(crate) fn may(&self, noun: &str, verb: &str) -> Option<&'static Verb> {
         verbs::find(noun, verb).filter(|verb| self.allows(verb))
@@ -89,10 +108,15 @@ impl Seen<'_> {
         verb.is_for(self.role, self.view.scope.is_some())
     }
 
-    /// The page in place of objects that the user's project hides. An empty list would say that there are none.
+    /// The page in place of objects that the user may not see. An empty list would say that there are none.
     pub(crate) fn refusal(&self, noun: &str) -> Option<Content> {
-        let project = self.view.scope.as_ref().filter(|_| self.may(noun, "list").is_none())?;
-        let text = html! { p { "This account sees only the volumes of project " (project) "." } };
+        verbs::find(noun, "list").filter(|verb| !self.allows(verb))?;
+        let text = html! {
+            p { @match &self.view.scope {
+                Some(project) => { "This account sees only the volumes of project " (project) "." }
+                None => { "The role " (format!("{:?}", self.role)) " may not see these." }
+            } }
+        };
         Some(Content::fixed(words::several(noun), text))
     }
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use maud::{Html, html};
 use mdm_api::command::SystemView;
 use mdm_api::ids::VolumeId;
-use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL};
 use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, KEY_LABEL, Limits, Mapping, Volume};
 use mdm_api::text::capitalized;
 use mdm_view::rows::{date, locality, size};
+use mdm_view::space::Space;
 
 use crate::hardware::pool_state;
 use crate::object::Sheet;
@@ -17,15 +17,10 @@ use crate::offers::applies;
 use crate::seen::Seen;
 use crate::widgets::{Tone, action, bar, button, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, number};
-use crate::{jobs, latency, links};
+use crate::{backups, jobs, latency, links};
 
 /// Rows of a table on this page; the lists have all.
 const SHOWN: usize = 50;
-
-/// What only this volume has, and what it shares with others.
-pub fn used(view: &SystemView, id: VolumeId) -> (u64, u64) {
-    view.volume_use.iter().find(|of| of.volume == id).map_or((0, 0), |of| (of.own_bytes, of.shared_bytes))
-}
 
 /// The snapshots and clones of each volume of a tree, the newest first.
 pub fn children<'a>(view: &'a SystemView, volume: &Volume) -> BTreeMap<VolumeId, Vec<&'a Volume>> {
@@ -38,22 +33,16 @@ pub fn children<'a>(view: &'a SystemView, volume: &Volume) -> BTreeMap<VolumeId,
 
 pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
     let (view, id) = (seen.view, volume.id);
-    let (children, (own, shared)) = (children(view, volume), used(view, id));
+    let (children, is_snapshot) = (children(view, volume), volume.snapshot_origin().is_some());
     let pool = view.storage_pools.iter().find(|pool| pool.pool.id == volume.pool);
-    let backups =
-        children.get(&id).into_iter().flatten().filter(|copy| !copy.labels.contains_key(BACKUP_UNFINISHED_LABEL));
-    let backups: Vec<_> =
-        backups.filter_map(|copy| Some((copy.labels.get(BACKUP_STORE_LABEL)?, copy.created_s))).collect();
+    let data_bytes = view.use_of(id).data_bytes(volume.size_bytes);
     let facts = html! {
-        (bar(percent(own + shared, volume.size_bytes), None))
+        @if !is_snapshot { (bar(percent(data_bytes, volume.size_bytes), None)) }
         dl.facts {
-            (fact("Used", html! {
-                (size(own + shared)) " of " (size(volume.size_bytes))
-                @if shared > 0 { "; " (size(shared)) " of it are shared with snapshots or clones" }
-            }))
+            (facts_of_space(view, volume))
             (facts_of_file_system(view, volume))
             (fact("Pool", html! { (links::pool(view, volume.pool)) @if let Some(pool) = pool { ", " (size(pool.free_for_data())) " free" } }))
-            @if let Some(words) = locality(view, volume) { (fact("Layout", words)) }
+            (fact("Layout", locality(view, volume).unwrap_or("Striped over all disks of its pool.".to_owned())))
             @if let Some(origin) = volume.origin {
                 (fact(if origin.is_clone { "Clone of" } else { "Snapshot of" }, html! {
                     (links::volume(view, origin.volume)) ", " (date(volume.created_s))
@@ -62,12 +51,9 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
             @if let Some(claim) = volume.labels.get(CSI_CLAIM_LABEL) { (fact("Claim", claim)) }
             @if let Some(guest) = volume.labels.get(GUEST_LABEL) { (fact("VM", guest)) }
             @if let Some(key) = volume.labels.get(KEY_LABEL) { (fact("Encryption", format!("With the key {key}"))) }
-            @if volume.snapshot_origin().is_none() {
-                (fact("Backup", html! {
-                    @if backups.is_empty() { "None. Create one with " code { "scli backup add " (volume.name) } }
-                    @for (target, at_s) in &backups { div { (date(*at_s)) " to " code { (target) } } }
-                }))
-            }
+            @if let Some(until_s) = locked_until(seen, volume) { (fact("Locked", format!("Until {}. Nobody can remove or change it before.", date(until_s)))) }
+            @if let Some(store) = backups::store_of_base(view, volume) { (fact("Backup", format!("The next backup to {store} stores only what has changed since this snapshot."))) }
+            @if !is_snapshot { (fact("Backup", backups::of_volume(seen, volume))) }
             (jobs::facts_of_volume(view, volume))
             (crate::replication::facts_of_volume(view, volume))
         }
@@ -86,20 +72,20 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
         Some((Tone::Good, word)) => (Tone::Good, word),
         _ => (Tone::Weak, "Its pool is missing copies".to_owned()),
     };
-    let is_snapshot = volume.snapshot_origin().is_some();
     let tools = html! {
         @if is_snapshot {
             (offer(seen, "volume", "clone", volume, "main")) (offer(seen, "snapshot", "restore", volume, ""))
         } @else {
             (offer(seen, "snapshot", "add", volume, "main")) (offer(seen, "volume", "resize", volume, ""))
+            (offer(seen, "volume", "backup", volume, "")) (schedule(seen, volume))
         }
         (offer(seen, "volume", "map", volume, ""))
     };
-    let latency = html! { @if let Some(found) = seen.answers.latency.as_ref().filter(|_| is_mapped) { (latency::of_volume(view, found)) } };
-    let free = html! { span { (size(volume.size_bytes.saturating_sub(own + shared))) " free" } };
-    let origin = volume.snapshot_origin().and_then(|origin| links::record(view, origin.volume));
+    let latency = html! { @if let Some(found) = seen.answers.latency.as_ref().filter(|_| is_mapped) { (latency::of_volume(seen, found)) } };
+    let free = html! { @if !is_snapshot { span { (size(volume.size_bytes - data_bytes)) " free" } } };
+    let origin = volume.snapshot_origin().and_then(|origin| view.volume(origin.volume));
     Sheet {
-        state: html! { (tag((tone, &word))) @if volume.is_read_only() { span.tag { "Read-only" } } },
+        state: html! { (tag((tone, &word))) @if volume.is_read_only() { span.tag { "Read-only" } } (marks(seen, volume)) },
         tools,
         above: origin.map(|origin| (origin.name.clone(), links::show("volume", origin.id))),
         parts: vec![
@@ -110,10 +96,56 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
         offered: if is_snapshot {
             &["clone", "map", "unmap", "limit", "set-access"]
         } else {
-            &["resize", "map", "unmap", "limit", "set-access"]
+            &["resize", "backup", "map", "unmap", "limit", "set-access"]
         },
         ..Sheet::default()
     }
+}
+
+fn facts_of_space(view: &SystemView, volume: &Volume) -> Html {
+    let used = view.use_of(volume.id);
+    let data_bytes = used.data_bytes(volume.size_bytes);
+    let is_exact = used.shared_bytes == 0 || used.overwritten_bytes.is_some();
+    html! {
+        @match Space::of(view).with_snapshots_bytes(volume) {
+            Some(all_bytes) => {
+                (fact("Used", format!("{}{} of {}", if is_exact { "" } else { "At most " }, size(data_bytes), size(volume.size_bytes))))
+                @if all_bytes > data_bytes { (fact("With snapshots", size(all_bytes))) }
+            }
+            None => { (fact("Size", size(volume.size_bytes))) (fact("Removal frees", frees(view, volume))) }
+        }
+    }
+}
+
+/// What the removal of a snapshot or a clone frees, as `scli snapshot list` and `scli volume list` have it.
+fn frees(view: &SystemView, copy: &Volume) -> String {
+    match view.extra.snapshot_gains.get(&copy.id) {
+        Some(gain) => size(gain.freed_bytes()),
+        None if copy.snapshot_origin().is_some() => "Not measured yet".to_owned(),
+        None => size(view.use_of(copy.id).own_bytes),
+    }
+}
+
+fn locked_until(seen: &Seen<'_>, volume: &Volume) -> Option<u64> {
+    volume.locked_until().filter(|until_s| *until_s > seen.now_s)
+}
+
+/// Why a snapshot is to stay.
+fn marks(seen: &Seen<'_>, volume: &Volume) -> Html {
+    html! {
+        @if locked_until(seen, volume).is_some() { " " span.tag { "Locked" } }
+        @if backups::store_of_base(seen.view, volume).is_some() { " " span.tag { "Kept for backups" } }
+    }
+}
+
+/// The buttons that put a volume on a schedule.
+fn schedule(seen: &Seen<'_>, volume: &Volume) -> Html {
+    let address = |verb| format!("{}?{}", links::form(verb), links::query([("volume", volume.id.to_string())]));
+    let has_other = seen.view.policies.iter().any(|own| !own.policy.covers(volume));
+    html! { @if applies(seen, volume, "attach") {
+        @if let Some(verb) = seen.may("policy", "add") { a.button href=(address(verb)) { "Schedule" } }
+        @if let Some(verb) = seen.may("policy", "attach").filter(|_| has_other) { a.button href=(address(verb)) { "Add to policy" } }
+    } }
 }
 
 /// What the volume's hosts have reported.
@@ -166,7 +198,7 @@ pub fn mappings(seen: &Seen<'_>, noun: &str, is_wanted: impl Fn(&Mapping) -> boo
                                 ". Limits: " (limits(mapping.limits)) "."
                             }
                         }
-                        @let volume = links::record(view, mapping.volume);
+                        @let volume = view.volume(mapping.volume);
                         @let verbs = verbs.iter().filter(|verb| volume.is_none_or(|own| applies(seen, own, verb.verb)));
                         span { @for verb in verbs { (button(verb, &format!("{}&sdc={}", links::form_for(verb, mapping.volume), mapping.sdc), "small")) } }
                     }
@@ -188,8 +220,8 @@ fn tree(seen: &Seen<'_>, volume: &Volume, children: &BTreeMap<VolumeId, Vec<&Vol
     let snapshots = rows.iter().filter(|(copy, _)| copy.snapshot_origin().is_some()).count();
     let body = html! {
         @if rows.is_empty() { p.quiet { "There are none." } } @else {
-            table.tree {
-                thead { tr { th { "Name" } th.more { "Created" } th.n.more { "Own space" } th { span.unseen { "Actions" } } } }
+            table.tree.stacked {
+                thead { tr { th { "Name" } th.more { "Created" } th.n.more { "Removal frees" } th { span.unseen { "Actions" } } } }
                 tbody {
                     tr { th scope="row" colspan="4" { b { (volume.name) } } }
                     @for (copy, depth) in rows.iter().take(SHOWN) {
@@ -198,20 +230,20 @@ fn tree(seen: &Seen<'_>, volume: &Volume, children: &BTreeMap<VolumeId, Vec<&Vol
                             th.(if *depth == 1 { "in1" } else { "in2" }) scope="row" {
                                 (links::to("volume", copy.id.0, &copy.name))
                                 @if !is_snapshot { " " span.tag { "Clone" } }
-                                @if copy.locked_until().is_some_and(|until_s| until_s > seen.now_s) { " " span.tag { "Locked" } }
+                                (marks(seen, copy))
                             }
-                            td.more { (date(copy.created_s)) }
-                            td.n.more { (size(used(seen.view, copy.id).0)) }
+                            td data-title="Created" { (date(copy.created_s)) }
+                            td.n data-title="Removal frees" { (frees(seen.view, copy)) }
                             td.n { @if is_snapshot {
-                                (offer(seen, "volume", "clone", copy, "small")) (offer(seen, "snapshot", "restore", copy, "small more"))
-                                (offer(seen, "snapshot", "remove", copy, "small more"))
+                                (offer(seen, "volume", "clone", copy, "small")) (offer(seen, "snapshot", "restore", copy, "small"))
+                                (offer(seen, "snapshot", "remove", copy, "small"))
                             } }
                         }
                     }
                 }
             }
             @if rows.len() > SHOWN {
-                p { a href={ (links::list("snapshot")) "?" (links::query([("taken_of", &volume.name)])) } { "All its snapshots" } }
+                p { a href=(links::list_of("snapshot", "volume", volume.id)) { "All its snapshots" } }
             }
         }
     };

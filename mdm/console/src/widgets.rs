@@ -1,12 +1,13 @@
 //! Pieces that many pages have.
 
 use maud::{Html, html};
-use mdm_api::advice::Advice;
+use mdm_api::advice::{Advice, Finding};
 use mdm_api::command::{Alert, Severity};
 use mdm_api::verbs::Verb;
 use mdm_view::rows::date;
 
-use crate::links::{self, linked};
+use crate::links;
+use crate::message::{in_form, linked};
 use crate::page::is_action;
 use crate::seen::Seen;
 use crate::words::{self, capital, sentence};
@@ -91,13 +92,13 @@ pub fn button(verb: &Verb, address: &str, class: &str) -> Html {
 }
 
 /// Actions with what they do, the dangerous ones last.
-pub fn actions(mut all: Vec<(&Verb, String)>) -> Html {
+pub fn actions(seen: &Seen<'_>, mut all: Vec<(&Verb, String)>) -> Html {
     all.sort_by_key(|(verb, _)| words::takes_away(verb));
     html! {
         ul.actions {
             @for (verb, address) in all {
                 @let (what, more) = words::summary(verb);
-                li { div { h3 { (what) } @if let Some(more) = more { p.quiet { (code(&more)) } } } (button(verb, &address, "")) }
+                li { div { h3 { (what) } @if let Some(more) = more { p.quiet { (in_form(seen, Some(verb), &more)) } } } (button(verb, &address, "")) }
             }
         }
     }
@@ -119,11 +120,11 @@ pub fn problems(seen: &Seen<'_>, most: usize, is_wanted: impl Fn(&Alert) -> bool
                 li {
                     (icon(Tone::of(alert.severity)))
                     h3 {
-                        (linked(view, &capital(&alert.object))) " "
+                        (linked(seen, &capital(&alert.object))) " "
                         small { (alert.severity.word()) @if *since_s > 0 { " since " (date(*since_s)) } }
                     }
-                    p { (linked(view, &sentence(&alert.message))) }
-                    @if !alert.remedy.is_empty() { p { (linked(view, &sentence(&alert.remedy))) } }
+                    p { (linked(seen, &sentence(&alert.message))) }
+                    @if !alert.remedy.is_empty() { p { (linked(seen, &sentence(&alert.remedy))) } }
                     p { (crate::manual::alert(&alert.code)) }
                     (crate::remedies::buttons(seen, alert))
                     (crate::mutes::line(seen, alert))
@@ -142,9 +143,9 @@ pub fn problems(seen: &Seen<'_>, most: usize, is_wanted: impl Fn(&Alert) -> bool
 /// The leader's answer to "Can I do this?".
 pub fn advice(seen: &Seen<'_>, advice: &Advice) -> Html {
     html! {
-        (notice(if advice.may { Tone::Good } else { Tone::Weak }, &linked(seen.view, &advice.message)))
+        (notice(if advice.may && advice.findings.iter().all(|own| own.title != Finding::RISK) { Tone::Good } else { Tone::Weak }, &linked(seen, &advice.message)))
         @if !advice.findings.is_empty() {
-            dl.facts.panel { @for finding in &advice.findings { (fact(&finding.title, linked(seen.view, &finding.text))) } }
+            dl.facts.panel { @for finding in &advice.findings { (fact(&finding.title, linked(seen, &finding.text))) } }
         }
     }
 }

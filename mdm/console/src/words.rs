@@ -4,6 +4,8 @@ pub use mdm_api::text::{capitalized as capital, sentence};
 use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
+use crate::form::Typed;
+
 /// The nouns of `scli`, with the console's words for one and for several.
 const NOUNS: [(&str, &str, &str); 28] = [
     ("volume", "volume", "Volumes"),
@@ -73,6 +75,13 @@ pub fn field(key: &str) -> String {
         "write_iops" => "Writes/s",
         "requests" => "Requests/s",
         "used_percent" => "Full",
+        "full_percent" => "File system",
+        "data_servers" => "Servers",
+        "store" | "from" => "Store",
+        "on" => "Weekdays",
+        "min_in_sync" => "Copies in sync",
+        "pack_after" => "Compress after",
+        "code_after" => "Encode after",
         "data_free_bytes" => "Free",
         "vm" => "VM",
         "data_capacity_bytes" => "Space for data",
@@ -90,7 +99,6 @@ pub fn field(key: &str) -> String {
         "volume_count" => "Volumes",
         "at" => "Time of day",
         "rpo_s" => "RPO",
-        "yes" => "Confirm (--yes)",
         "objects" => "Objects",
         key @ ("id" | "ip" | "guid" | "nqn" | "rpo") => return key.to_uppercase(),
         key => return capital(&heading(key).to_lowercase()),
@@ -104,6 +112,10 @@ pub fn button(verb: &Verb) -> String {
         ("snapshot", "add") => "Take snapshot",
         ("volume", "resize") => "Grow",
         ("volume", "map") => "Map to client",
+        ("volume", "move") => "Move",
+        ("zone", "set") => "Add hosts",
+        ("zone", "leave") => "Take hosts out",
+        ("zone", "prefer-none") => "Prefer no zone",
         ("volume", "set-access") => "Change access",
         ("volume", "set-access-limit") => "Read-only or writable",
         ("volume", "backup") => "Back up",
@@ -125,7 +137,7 @@ pub fn button(verb: &Verb) -> String {
         ("project", "set") => "Change quota",
         (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",
-        ("storage-pool", "estimate") => "Estimate compression",
+        ("storage-pool", "estimate") => "Estimate savings",
         ("volume", "set-coding") => "Erasure coding",
         ("volume", "set-provisioning") => "Thick or thin",
         ("device", "keep") => "Cancel removal",
@@ -142,9 +154,45 @@ pub fn button(verb: &Verb) -> String {
     .to_owned()
 }
 
+fn ends_maintenance(verb: &Verb, given: &Typed) -> bool {
+    verb.verb == "maintenance" && given.is_set("end")
+}
+
+/// What stands on the button that sends these values.
+pub fn button_with(verb: &Verb, given: &Typed) -> String {
+    match verb.verb {
+        _ if ends_maintenance(verb, given) => "End maintenance".to_owned(),
+        "maintenance" => "Start maintenance".to_owned(),
+        _ => button(verb),
+    }
+}
+
+/// [`summary`] for a form with these values.
+pub fn summary_with(verb: &Verb, given: &Typed) -> (String, Option<String>) {
+    if ends_maintenance(verb, given) {
+        return (
+            "End maintenance".to_owned(),
+            Some("Do this when it runs again. Missing copies are then rebuilt as usual.".to_owned()),
+        );
+    }
+    summary(verb)
+}
+
 /// What a verb does, for a title; and what else there is to say of it.
 pub fn summary(verb: &Verb) -> (String, Option<String>) {
-    let about = verb.about.replace("data server", "server");
+    let about = match (verb.noun, verb.verb) {
+        ("volume", "remove") => "Remove a volume; its snapshots and clones stay",
+        ("snapshot", "restore") => "Restore a volume from a snapshot; unmap it first",
+        ("device", "replace") => "Replace a disk; its data moves to the new disk and to others",
+        ("storage-pool", "set") => {
+            "Change a pool; it stays in use. Change erasure coding apart from the other settings"
+        }
+        ("sds" | "host" | "zone", "maintenance") => "Start maintenance; stop nothing before the next page says so",
+        ("volume", "limit") => "Limit a client's requests and bandwidth on a volume",
+        ("user", "add") => "Create an account",
+        _ => verb.about,
+    };
+    let about = about.replace("data server", "server");
     // Elsewhere a device is a block device on a client.
     let about =
         if matches!(verb.noun, "volume" | "snapshot" | "sdc") { about } else { about.replace("device", "disk") };
@@ -176,29 +224,37 @@ pub fn takes_away(verb: &Verb) -> bool {
         )
 }
 
-/// What the page after a form says.
-pub fn done(verb: &Verb) -> String {
-    let thing = one(verb.noun);
+/// True if a verb is always confirmed, whatever its values are.
+pub fn is_destructive(verb: &Verb) -> bool {
+    takes_away(verb) || verb.noun == "device" && matches!(verb.verb, "replace" | "grow")
+}
+
+/// What the page after a form says. It stays there, so it tells what has happened, and not how things are. `query` has the form's flags.
+pub fn done(verb: &Verb, query: &Typed) -> String {
+    let (thing, with) = (one(verb.noun), |flag: &str| query.is_set(&format!("with-{flag}")));
     match (verb.noun, verb.verb) {
+        (_, "maintenance") if with("end") => "Maintenance has ended.".to_owned(),
+        (_, "maintenance") => format!("Maintenance has started. The {thing} can be stopped while it lasts."),
+        ("volume", "remove") if with("trash") => "Moved to the trash.".to_owned(),
+        ("device" | "sds", "remove") if with("force") => format!("The {thing} was removed without moving or erasing its data."),
         ("snapshot", "add") => "The snapshot was taken.".to_owned(),
-        ("alert", "mute") => "The alert is muted.".to_owned(),
-        ("alert", "unmute") => "The alert is no longer muted.".to_owned(),
-        ("share", "hand-over") => "The handover has started.".to_owned(),
+        ("zone", "set") => "The hosts were put into the zone.".to_owned(),
+        ("alert", "mute") => "The alert was muted.".to_owned(),
+        ("alert", "unmute") => "The mute was ended.".to_owned(),
+        ("share", "hand-over") => "The handover was started.".to_owned(),
         ("trash", "empty") => "Deleted.".to_owned(),
         ("snapshot" | "trash", "restore") => "The volume was restored.".to_owned(),
-        ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),
+        ("volume", "resize") => "The volume was enlarged. Now grow its file system on the client.".to_owned(),
         ("volume", "clone") => "The clone was created.".to_owned(),
-        ("storage-pool", "estimate") => {
-            "The estimate has started. The pool's details show it when it is complete.".to_owned()
-        }
+        ("storage-pool", "estimate") => "The estimate was started.".to_owned(),
         ("volume", "move" | "flatten" | "backup") | ("backup", "restore") => {
             "The job has started. It continues if you leave this page.".to_owned()
         }
         ("job", "cancel") => "The job was cancelled.".to_owned(),
         ("replication", "sync") => "The target has the cut.".to_owned(),
-        ("policy", "run") => "The run has started.".to_owned(),
-        ("volume", "map") => "The volume is mapped.".to_owned(),
-        ("volume", "unmap") => "The volume is unmapped.".to_owned(),
+        ("policy", "run") => "The run was started.".to_owned(),
+        ("volume", "map") => "The volume was mapped.".to_owned(),
+        ("volume", "unmap") => "The volume was unmapped.".to_owned(),
         ("device", "replace") => {
             "The new disk is in use. The old one leaves the list when its data is copied. The events then say whether it was erased.".to_owned()
         }

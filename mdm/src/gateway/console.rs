@@ -9,7 +9,7 @@ use hyper::header::{
 use hyper::header::{REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use mdm_api::command::{Query, SystemView};
 use mdm_api::control::{Request, Response};
-use mdm_console::{Answers, ManualFile, Page, Seen, Wanted};
+use mdm_console::{Answers, ManualFile, Page, Seen, Stage, Wanted};
 use mdm_gateway::{Method, Refusal};
 use mdm_net::clock;
 
@@ -116,7 +116,7 @@ fn without_session(path: &str, asked: &Asked) -> Reply {
 
 impl Gateway {
     /// Responds to a browser. `is_known`: called once the caller is authenticated.
-    pub(super) async fn console(&self, path: &str, asked: &Asked, is_known: impl FnOnce()) -> Reply {
+    pub(super) async fn console(self: &Arc<Self>, path: &str, asked: &Asked, is_known: impl FnOnce()) -> Reply {
         let is_post = asked.method == Method::Post;
         if is_post && asked.is_from_elsewhere {
             return Reply::refused(&Refusal {
@@ -186,7 +186,7 @@ impl Gateway {
             Ok((verb, sent)) => match self.enter(asked.address.clone(), &token, false).await {
                 Ok(session) => {
                     let why = mdm_console::Why::general("Check the fields and send the form again.");
-                    self.form_again(&session, verb, sent, why, 200).await
+                    self.form_page(&session, verb, sent, Stage::Refused(why), 200).await
                 }
                 Err(refusal) => Reply::refused(&refusal),
             },
@@ -198,18 +198,7 @@ impl Gateway {
     async fn render(&self, session: &Session, mut page: Page, asked: &Asked) -> Result<Reply, Refusal> {
         let view = self.view(session).await?;
         let columns = page.remember_columns(&asked.cookies);
-        let mut answers = Answers::default();
-        for query in page.queries_in(&view) {
-            let is_list =
-                !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::RoleChange(..));
-            match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
-                Ok(Response::Query(answer)) => answers.add(answer),
-                Ok(_) => return Err(unexpected()),
-                Err(refusal) if is_list => return Err(refusal),
-                // The object has just gone. The page does without.
-                Err(refusal) => tracing::debug!(reason = refusal.message, "a page lacks some details"),
-            }
-        }
+        let mut answers = self.answers(session, &page, &view).await?;
         answers.series = page.chart_in(&view).map(|(object, range)| self.recorder.series(object, range));
         let query = asked.query.clone();
         let mut reply = Reply::page(
@@ -222,6 +211,23 @@ impl Gateway {
             .headers
             .extend(cookie.and_then(|cookie| HeaderValue::from_str(&cookie).ok()).map(|cookie| (SET_COOKIE, cookie)));
         Ok(reply)
+    }
+
+    /// What a page needs of the leader beside the view.
+    pub(super) async fn answers(&self, session: &Session, page: &Page, view: &SystemView) -> Result<Answers, Refusal> {
+        let mut answers = Answers::default();
+        for query in page.queries(view, session.role) {
+            let is_list =
+                !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::RoleChange(..));
+            match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
+                Ok(Response::Query(answer)) => answers.add(answer),
+                Ok(_) => return Err(unexpected()),
+                Err(refusal) if is_list || refusal.status == 503 => return Err(refusal),
+                // The object has just gone. The page does without.
+                Err(refusal) => tracing::debug!(reason = refusal.message, "a page lacks some details"),
+            }
+        }
+        Ok(answers)
     }
 
     pub(super) async fn view(&self, session: &Session) -> Result<Arc<SystemView>, Refusal> {
@@ -239,11 +245,14 @@ impl Gateway {
         show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
     ) -> Result<String, Refusal> {
         let (role, own, consoles) = (session.role, self.own, self.recorder.consoles());
+        let (account, random) = (session.account.clone(), super::random()?);
         let written = tokio::task::spawn_blocking(move || {
             let query = mdm_console::typed(query.as_bytes());
             show(&Seen {
                 view: &view,
                 role,
+                account: &account,
+                random,
                 answers: &answers,
                 query: &query,
                 own,

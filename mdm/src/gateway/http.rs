@@ -86,7 +86,7 @@ async fn converse(
 }
 
 async fn respond(
-    gateway: &Gateway,
+    gateway: &Arc<Gateway>,
     address: String,
     request: Request<Incoming>,
     is_known: impl FnOnce(),

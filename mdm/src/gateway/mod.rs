@@ -8,13 +8,14 @@ mod console;
 mod forms;
 mod http;
 mod manual;
+mod sent;
 mod sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
-use mdm_api::control::{Request, RequestError, Response};
+use mdm_api::control::{Account, Request, RequestError, Response};
 use mdm_api::event::EventFilter;
 use mdm_api::ids::MdmId;
 use mdm_api::model::{User, UserRole};
@@ -52,6 +53,7 @@ pub(crate) struct Gateway {
     /// The connection to the leader.
     client: MdmClient,
     sessions: Sessions,
+    sent: sent::SentForms<forms::Outcome>,
     cache: SystemCache,
     recorder: Arc<Recorder>,
     /// The certificate of the system's authority.
@@ -85,10 +87,12 @@ enum Answer {
 }
 
 /// Somebody who has logged in.
+#[derive(Clone)]
 struct Session {
     token: String,
     address: String,
     role: UserRole,
+    account: Account,
 }
 
 impl Gateway {
@@ -104,6 +108,7 @@ impl Gateway {
             inbox,
             client,
             sessions: Sessions::default(),
+            sent: Default::default(),
             cache: SystemCache::default(),
             recorder,
             authority,
@@ -162,9 +167,9 @@ impl Gateway {
     async fn enter(&self, address: String, shown: &str, is_logout: bool) -> Result<Session, Refusal> {
         let token = self.sessions.newest(shown, is_logout).ok_or_else(Refusal::unauthorized)?;
         match *visitor::ask(&self.inbox, address.clone(), [Request::Resume { token }]).await.map_err(refused)? {
-            Response::LoggedIn { token, role, .. } => {
+            Response::LoggedIn { token, role, account, .. } => {
                 self.sessions.renewed(shown, &token);
-                Ok(Session { token, address, role })
+                Ok(Session { token, address, role, account: account.unwrap_or_default() })
             }
             _ => Err(unexpected()),
         }
@@ -304,14 +309,20 @@ impl Gateway {
     /// Makes a change.
     async fn change(&self, session: &Session, command: AdminCommand) -> Result<CommandAnswer, Refusal> {
         self.demand_majority(session).await?;
-        let mut id = [0; 16];
-        getrandom::fill(&mut id)
-            .map_err(|error| Refusal::unsupported(format!("cannot get random numbers: {error}")))?;
+        self.change_as(session, random()?, command).await.map_err(unanswered)
+    }
+
+    /// The same under an id by which it takes effect once.
+    async fn change_as(
+        &self,
+        session: &Session,
+        id: u128,
+        command: AdminCommand,
+    ) -> Result<CommandAnswer, ClientError> {
         // Zero is no id.
-        let request = Request::Admin { request_id: u128::from_le_bytes(id) | 1, command };
-        match self.ask(session, request, CHANGE_TIMEOUT).await? {
+        match self.pass_on(session, Request::Admin { request_id: id.max(1), command }, CHANGE_TIMEOUT).await? {
             Response::Command(answer) => Ok(answer),
-            _ => Err(unexpected()),
+            _ => Err(ClientError::Unavailable(unexpected().message)),
         }
     }
 
@@ -333,6 +344,12 @@ impl Gateway {
             _ => Err(unexpected()),
         }
     }
+}
+
+fn random() -> Result<u128, Refusal> {
+    let bytes = mdm_net::clock::random()
+        .map_err(|error| Refusal::unsupported(format!("cannot get random numbers: {error}")))?;
+    Ok(u128::from_le_bytes(bytes))
 }
 
 /// Hashes the password of an account that is made or changed.

@@ -3,7 +3,7 @@
 use maud::{Html, html};
 use mdm_api::command::SystemView;
 use mdm_api::disk::BlankDisk;
-use mdm_api::ids::SdsId;
+use mdm_api::ids::{SdsId, VolumeId};
 use mdm_api::verbs::{Argument, Verb};
 use mdm_view::rows::size;
 
@@ -17,7 +17,7 @@ const DISKS_SHOWN: usize = 32;
 pub fn of(view: &SystemView, verb: &Verb, argument: &Argument, given: &Typed, target: Option<u64>) -> Html {
     match (verb.noun, verb.verb, argument.name) {
         ("volume", "resize", "size") => {
-            let volume = view.volumes.iter().find(|volume| Some(volume.id.0) == target);
+            let volume = target.and_then(|id| view.volume(VolumeId(id)));
             html! { @if let Some(volume) = volume { (sizes(volume.size_bytes)) } }
         }
         ("device", "replace", "path") => {
@@ -32,7 +32,7 @@ pub fn of(view: &SystemView, verb: &Verb, argument: &Argument, given: &Typed, ta
 }
 
 /// A size as its number and its unit in a form.
-pub fn number_and_unit(bytes: u64) -> (u64, &'static str) {
+fn number_and_unit(bytes: u64) -> (u64, &'static str) {
     let mib = bytes.div_ceil(1 << 20);
     if mib.is_multiple_of(1024) { (mib >> 10, "GiB") } else { (mib, "MiB") }
 }
@@ -67,7 +67,7 @@ fn disks(view: &SystemView, server: Option<SdsId>) -> Html {
                     @let id = sds.to_string();
                     button type="button" data-fill=(links::query([("sds", &id), ("path", &disk.path)])) {
                         b { "Use" } " " (describe(disk))
-                        @if server.is_none() { " on " (links::find(view, "sds", &id).map_or("", |(_, name)| name)) }
+                        @if server.is_none() { " on " (links::find(view, "sds", &id).unwrap_or_default().1) }
                     }
                 }
             }
