@@ -271,6 +271,8 @@ pub struct Plan {
     pub lull: Time,
     /// The first client counts as on the first data server's host, and so on, and reads from its secondaries. They fail independently.
     pub local_reads: bool,
+    /// Data servers turn to a new leader when it answers a heartbeat, as the daemon does. Seeds search for it slowly, which delays more requests.
+    pub hears_of_leader: bool,
     /// After the faults, an operator repairs the system by its own remedies alone (S7).
     pub follows_remedies: bool,
     /// The disks take discards.
@@ -369,6 +371,7 @@ impl Plan {
             },
             linger: 0,
             lull: *Rng::new(seed ^ 0x4c55_4c4c).pick(&[0, 0, 0, 0, 0, 0, 4, 8]) * SECOND,
+            hears_of_leader: false,
             local_reads: Rng::new(seed ^ 0x4c4f_4341).one_in(2),
             follows_remedies: Rng::new(seed ^ 0x5245_4d45).one_in(2),
             discards: Rng::new(seed ^ 0x4449_5343).one_in(2),

@@ -7,6 +7,7 @@
 //! cluster sds 2 groups 1     mdms, sds, devices, sdcs, volumes, copies, min-isr, groups, chunks, device-mib, retained-kib,
 //!                            journal-mib, opening-threads; fault-sets 1 puts every two servers into one, and shared-hosts 1 on one host;
 //!                            journal-search 0: lost blocks are not in the journals any more;
+//!                            hears-of-leader 1 lets data servers find a new leader as quickly as the daemon does;
 //!                            local-reads 1 puts sdc0 on the host of sds0, and so on; the rest by default
 //! write a at 0 [by sdc1]     a block gets a value, which the story names
 //! read 0 [by sdc1]           what a block holds
@@ -145,6 +146,7 @@ impl Story {
         plan.volumes = number(words, "volumes", 1)? as usize;
         plan.scrub_period_ms = number(words, "scrub-ms", 0)?;
         plan.searches_journals = number(words, "journal-search", 1)? == 1;
+        plan.hears_of_leader = number(words, "hears-of-leader", 0)? == 1;
         plan.local_reads = number(words, "local-reads", 0)? == 1;
         (plan.discards, plan.hard_disks) = (true, number(words, "hard-disks", 0)? == 1);
         plan.shares_hosts = number(words, "shared-hosts", 0)? == 1;

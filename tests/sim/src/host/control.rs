@@ -252,10 +252,23 @@ impl Control {
                     |((member, _), line): (&(NodeId, bool), &Line)| line.conn == conn && Some(*member) == leads;
                 if self.lines.iter().any(is_from) {
                     out.extend([Received::Time(wall_s), Received::Probe(probe)]);
+                    let place = Self::members(core).iter().position(|member| Some(*member) == leads);
+                    if let Some(place) = place.filter(|_| core.plan.hears_of_leader) {
+                        self.turn_to(core, place);
+                    }
                 }
             }
             ControlMessage::Refused { .. } => self.drop_line(core, conn),
             _ => {}
+        }
+    }
+
+    /// Asks this member from now on, also what others have not answered.
+    fn turn_to(&mut self, core: &Core, leader: usize) {
+        let (count, now) = (Self::members(core).len(), core.local(self.node));
+        self.leader = leader;
+        for asked in self.asked.values_mut().filter(|asked| asked.member % count != leader) {
+            (asked.member, asked.sent_on, asked.try_until) = (leader, None, now.plus_ms(TRY_MS));
         }
     }
 
