@@ -30,7 +30,7 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
         Call::List => runner.reach(goals::list).await,
         Call::Check { taken } => runner.reach(|facts: &Facts<'_>| goals::check_storage(facts, &taken)).await,
         Call::Identity => Ok(runner.system_id().to_string()),
-        Call::Size { name } => runner.reach(|facts: &Facts<'_>| goals::size(facts, &name)).await,
+        Call::Size { name } => runner.reach(goals::Size(name)).await,
         Call::Path { name, snapshot } => {
             let target = Target::new(name, snapshot);
             runner.reach(|facts: &Facts<'_>| goals::path(facts, &target)).await
@@ -116,7 +116,7 @@ async fn activate(runner: &mut Runner, target: Target) -> anyhow::Result<String>
     path
 }
 
-/// A device that is in use stays.
+/// A device that is open stays, with a warning. One that is mounted is an error.
 async fn deactivate(runner: &mut Runner, target: Target) -> anyhow::Result<String> {
     match runner.reach(Deactivate(target)).await {
         Err(error) if error.is::<StaysAttached>() => {

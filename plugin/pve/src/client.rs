@@ -8,6 +8,8 @@ use anyhow::Context;
 use daemon::files::small_file;
 use mdm_api::ids::{SystemId, VolumeId};
 use pve_core::{Device, device_path};
+use rustix::fs::{Mode, OFlags, open};
+use rustix::io::Errno;
 use sdc_api::{LocalStatus, LocalVolume};
 use serde::Deserialize;
 
@@ -68,6 +70,16 @@ pub fn linked_volumes(system: SystemId) -> anyhow::Result<BTreeSet<VolumeId>> {
     };
     let (names, start) = (names.with_context(|| format!("cannot read {ID_LINKS}"))?, format!("emc-vol-{system}-"));
     Ok(names.iter().filter_map(|name| name.to_str()?.strip_prefix(&start)?.parse().ok()).collect())
+}
+
+/// True if the kernel holds a volume's device, for a file system in any mount namespace or for another device.
+pub fn is_mounted(system: SystemId, volume: VolumeId) -> anyhow::Result<bool> {
+    let path = Path::new(ID_LINKS).join(format!("emc-vol-{system}-{volume}"));
+    match open(&path, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()) {
+        Err(Errno::BUSY) => Ok(true),
+        Ok(_) | Err(Errno::NOENT | Errno::NXIO) => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("cannot open {}", path.display())),
+    }
 }
 
 fn device(volume: &LocalVolume) -> Option<Device> {

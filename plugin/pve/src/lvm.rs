@@ -4,7 +4,7 @@ use std::process::Command;
 use std::{fs, io};
 
 use anyhow::{Context, bail, ensure};
-use pve_core::lvm::{self, PATTERN};
+use pve_core::lvm::{self, PATTERNS};
 
 const LVMCONFIG: &str = "/usr/sbin/lvmconfig";
 const CONFIG: &str = "/etc/lvm/lvm.conf";
@@ -24,7 +24,7 @@ fn ignores_volumes() -> anyhow::Result<bool> {
 pub fn check() -> anyhow::Result<()> {
     ensure!(
         ignores_volumes()?,
-        "the LVM of this node could activate volume groups inside the disks of guests: put {PATTERN} first in \
+        "the LVM of this node could activate volume groups inside the disks of guests: put {PATTERNS} first in \
          global_filter in {CONFIG}, or run `ashlar-pve filter-lvm`"
     );
     Ok(())
@@ -44,7 +44,7 @@ pub fn add_filter() -> anyhow::Result<()> {
     replace(path, &lvm::extend_filter(&before).unwrap_or_else(|| lvm::add_filter(&before)))?;
     if !matches!(ignores_volumes(), Ok(true)) {
         replace(path, &before)?;
-        bail!("cannot change global_filter in {path}: put {PATTERN} first in it by hand");
+        bail!("cannot change global_filter in {path}: put {PATTERNS} first in it by hand");
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! Reads the facts, asks a goal for its next step, and carries that out, until the goal is reached or the time is up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use daemon::files::small_file;
 use mdm_api::command::{AdminCommand, SystemView};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SystemId, VolumeId};
@@ -13,7 +14,7 @@ use mdm_client::ClientError;
 use plugin_volumes::host::Host;
 use plugin_volumes::system::{System, left};
 use pve_core::goals::Need;
-use pve_core::{Cluster, Facts, Goal, Step, Storage, explain_busy_device};
+use pve_core::{Cluster, Facts, Goal, Step, Storage};
 use sdc_api::{LocalStatus, LocalSystem};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -31,7 +32,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a device may take to close. A guest that has just ended still holds it for a moment.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The data client has refused to detach a volume, usually because it is in use.
+/// The data client has refused to detach a volume that is not mounted, usually because it is open.
 #[derive(Debug)]
 pub struct StaysAttached(String);
 
@@ -73,6 +74,8 @@ struct Attempt {
     refused: Option<(AdminCommand, CommandError)>,
     /// When the first detach was refused.
     busy_since: Option<Instant>,
+    /// The nodes that were asked to release a volume, with its name.
+    asked: BTreeSet<(String, String)>,
 }
 
 /// One call.
@@ -103,6 +106,7 @@ impl Runner {
         let member = member.context("the data client of this node has not joined a system: run `sdc join`")?;
         let password = password_file.unwrap_or_else(|| format!("/etc/pve/priv/storage/{storage_id}.pw").into());
         ensure!(password.exists(), "{} is missing: run `pvesm set {storage_id} --password`", password.display());
+        small_file::read(&password).with_context(|| format!("cannot read {}", password.display()))?;
         daemon::files::make_private(RUN_DIRECTORY.as_ref())
             .with_context(|| format!("cannot create {RUN_DIRECTORY}"))?;
         let mut system = System::new(&client.ca_pem()?, member.mdms.clone(), user.clone(), password)?;
@@ -237,6 +241,12 @@ impl Runner {
                 let asked = nodes::let_go(&self.cluster, &node, &self.storage_id, &self.user, &volume);
                 let silent = |_| anyhow!("node {node} has not released volume '{volume}' in time: try again");
                 timeout_at(self.until, asked).await.map_err(silent)??;
+                // A node that has joined again cannot release what its former data client has mapped.
+                if !attempt.asked.insert((node.clone(), volume.clone())) {
+                    let remedy =
+                        "if it has joined the system again, remove its former data client: see `scli sdc list`";
+                    return Ok(Progress::Stalled(format!("node {node} still has volume '{volume}': {remedy}")));
+                }
             }
         }
         Ok(Progress::Made)
@@ -288,9 +298,14 @@ impl Runner {
             Ok(Err(failure)) => failure.text,
             Err(_) => "the data client does not respond".to_owned(),
         };
-        let why = format!("volume '{}' stays attached: {}", name(view, volume), explain_busy_device(&why));
-        ensure!(attempt.busy_since.get_or_insert_with(Instant::now).elapsed() < self.close_timeout, StaysAttached(why));
-        Ok(Progress::Stalled(why))
+        let name = name(view, volume);
+        let why = format!("volume '{name}' stays attached: {why}");
+        if attempt.busy_since.get_or_insert_with(Instant::now).elapsed() < self.close_timeout {
+            return Ok(Progress::Stalled(why));
+        }
+        // Proxmox relies on this failure. It would mount the file system on another node next.
+        ensure!(!client::is_mounted(self.member.system, volume)?, "volume '{name}' is still mounted on this node");
+        bail!(StaysAttached(why))
     }
 }
 

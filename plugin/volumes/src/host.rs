@@ -140,6 +140,8 @@ impl Host {
         blocking(move || match client::ask(&socket, &request, DEVICE_TIMEOUT) {
             Ok(LocalAnswer::Done) => Ok(()),
             Ok(LocalAnswer::Refused(error)) if error.code == LocalErrorCode::NotMapped => Ok(()),
+            // Its remedy is for a person who has mounted the device.
+            Ok(LocalAnswer::Refused(error)) if error.code == LocalErrorCode::InUse => Err(passing(error.message)),
             Ok(LocalAnswer::Refused(error)) => Err(passing(error.to_string())),
             Ok(other) => Err(unexpected(&other)),
             Err(error) => Err(passing(format!("the data client of this host does not respond: {error}"))),

@@ -2,6 +2,7 @@
 
 use 5.036;
 
+use Fcntl qw(O_EXCL O_RDONLY);
 use Site;
 use Test::More;
 
@@ -44,6 +45,9 @@ my sub live_migration ($vmid, $disk) {
     stop(pve2 => $disk);
     is(holders($disk), 'pve1', 'a cancelled migration leaves the disk on its source');
     like(attempt(pve1 => 'deactivate_volumes', [$disk])->{warnings}[0], qr/stays attached.*process $$/, 'an open device stays');
+    my $mount = open_device(pve1 => $disk, undef, O_RDONLY | O_EXCL);
+    refused(qr/still mounted/, pve1 => 'deactivate_volumes', [$disk]);
+    close $mount;
     start(pve2 => $disk);
     write_block(pve1 => $disk, 1, 'on the source');
     set_guest($vmid, 'pve2');

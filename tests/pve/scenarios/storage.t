@@ -46,7 +46,7 @@ is_deeply(listed('ashlar', 500), [$disk], 'a session that has ended is replaced'
 
 my $filter = PVE::Tools::file_get_contents('/etc/pve/lvm-filter');
 PVE::Tools::file_set_contents('/etc/pve/lvm-filter', 'global_filter=["r|/dev/zd.*|"]');
-refused(qr{put "r\|/dev/nbd\.\*\|" first in global_filter}, pve1 => 'activate_volumes', [$disk]);
+refused(qr{put "r\|/dev/nbd\.\*\|", .* first in global_filter}, pve1 => 'activate_volumes', [$disk]);
 is(holders($disk), q{}, 'no disk is mapped while LVM would look into it');
 PVE::Tools::file_set_contents('/etc/pve/lvm-filter', $filter);
 

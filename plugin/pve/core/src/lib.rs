@@ -25,5 +25,4 @@ mod tests;
 pub use cluster::{Cluster, Guest, Node};
 pub use facts::{Device, Facts, Storage, Target};
 pub use names::{Name, Prefix, device_path};
-pub use release::explain_busy_device;
 pub use step::{Goal, Outcome, Step};

@@ -76,20 +76,6 @@ pub(crate) fn await_fence(facts: &Facts<'_>, volume: &Volume, mapping: &Mapping)
     ))
 }
 
-/// The data client's refusal to detach a device, in words for Proxmox's users.
-pub fn explain_busy_device(refusal: &str) -> String {
-    // That remedy does not fit a guest.
-    let refusal = refusal.trim_end_matches(": unmount it first");
-    // The data client names no user if only the kernel holds the device.
-    match refusal.strip_suffix(" is in use by : stop them first") {
-        Some(device) => format!(
-            "no process has {device} open, but writes to it are probably still waiting, for example for space in a \
-             full pool: see `scli status`"
-        ),
-        None => refusal.to_owned(),
-    }
-}
-
 /// The next step that takes a volume from this node.
 pub(crate) fn here(facts: &Facts<'_>, volume: &Volume) -> Option<Step> {
     let is_mapped = facts.own_mapping(volume.id).is_some_and(|mapping| !mapping.revoked);

@@ -10,7 +10,7 @@ use mdm_api::model::{Mapping, Volume};
 use serde_json::json;
 
 use crate::goals::{self, Activate, Allocate, Deactivate, MakeClone, Need, Sweep};
-use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target, explain_busy_device};
+use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target};
 
 const HERE: SdcId = SdcId(1);
 const THERE: SdcId = SdcId(2);
@@ -205,11 +205,12 @@ fn a_failed_activation_unmaps_only_a_volume_without_a_device() {
 }
 
 #[test]
-fn a_busy_device_without_a_user_is_explained_by_waiting_writes() {
-    let nobody = explain_busy_device("/dev/loop3 is in use by : stop them first: unmount it first");
-    assert!(nobody.starts_with("no process has /dev/loop3 open") && nobody.contains("full pool"), "{nobody}");
-    let guest = "/dev/loop3 is in use by process 7 (kvm): stop them first";
-    assert_eq!(explain_busy_device(&format!("{guest}: unmount it first")), guest);
+fn without_managers_a_disk_has_the_size_of_its_device() {
+    let World { storage, cluster, .. } = &World::new();
+    let size = goals::Size("vm-100-cloudinit".parse().unwrap());
+    assert_eq!(size.without_managers(storage, cluster, &[]), None);
+    let device = Device { volume: DISK, link: Some(storage.prefix.volume(&size.0)), size_bytes: 4096 };
+    assert_eq!(size.without_managers(storage, cluster, &[device]).unwrap(), "vm-100-cloudinit 100 4096 0 0");
 }
 
 /// The disk is a local template that nobody has mapped, in a pool with space.

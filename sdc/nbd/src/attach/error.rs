@@ -21,10 +21,10 @@ pub enum AttachError {
         missing: &'static str,
     },
     /// Somebody uses the device.
-    #[error("{device} is in use by {users}: stop them first")]
+    #[error("{}", busy(device, users))]
     Busy {
         device: String,
-        /// Its users, as readable text.
+        /// Its users, as readable text. Empty if only the kernel holds it.
         users: String,
     },
     /// Another call has been working on that volume for long.
@@ -81,4 +81,15 @@ pub enum AttachError {
 pub(crate) fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> AttachError {
     let what = what.into();
     move |error| AttachError::System { what, error }
+}
+
+fn busy(device: &str, users: &str) -> String {
+    if users.is_empty() {
+        format!(
+            "no process has {device} open, but writes to it are probably still waiting, for example for space in a \
+             full pool: see `scli status`"
+        )
+    } else {
+        format!("{device} is in use by {users}: stop them first")
+    }
 }

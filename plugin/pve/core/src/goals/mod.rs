@@ -12,7 +12,7 @@ mod templates;
 pub use activation::{Activate, Deactivate, resize, undo_activation};
 pub use boot::{await_system, disks_to_keep, leftovers};
 pub use creation::{Allocate, MakeClone, begin_import, finish_import};
-pub use queries::{check_storage, list, path, size, status};
+pub use queries::{Size, check_storage, list, path, status};
 pub use removal::{Sweep, free};
 pub use renaming::rename;
 pub use snapshots::{TakeSnapshot, check_rollback, delete_snapshot, rollback};

@@ -4,7 +4,8 @@ use mdm_api::model::Volume;
 
 use crate::facts::{Facts, Target, usable_bytes};
 use crate::names::{Name, Prefix, device_path};
-use crate::step::{Outcome, Step, done};
+use crate::step::{Goal, Outcome, Step, done};
+use crate::{Cluster, Device, Storage};
 
 /// The pool's total, free and used bytes, as data without its copies. Proxmox asks every 10 s, so this also starts the jobs for templates.
 pub fn status(facts: &Facts<'_>) -> Outcome {
@@ -23,8 +24,20 @@ pub fn list(facts: &Facts<'_>) -> Outcome {
 }
 
 /// One line of [`list`].
-pub fn size(facts: &Facts<'_>, name: &Name) -> Outcome {
-    Ok(Step::Done(line(facts, name, facts.disk(name)?)))
+pub struct Size(pub Name);
+
+impl Goal for Size {
+    fn next(&mut self, facts: &Facts<'_>) -> Outcome {
+        Ok(Step::Done(line(facts, &self.0, facts.disk(&self.0)?)))
+    }
+
+    /// Proxmox asks for the size of a cloud-init drive at each start, and takes a failure for a missing drive.
+    fn without_managers(&self, storage: &Storage, _: &Cluster, devices: &[Device]) -> Option<String> {
+        let Self(name) = self;
+        let volume = storage.prefix.volume(name);
+        let device = devices.iter().find(|device| device.link.as_ref() == Some(&volume) && device.size_bytes > 0)?;
+        Some(format!("{name} {} {} 0 0", name.guest(), device.size_bytes))
+    }
 }
 
 fn line(facts: &Facts<'_>, name: &Name, volume: &Volume) -> String {
