@@ -100,7 +100,9 @@ fn build(config: &AttachConfig, volume: &VolumeSpec, file: &Path, cache: WriteCa
 
 fn mount_file(fuse: &File, file: &Path) -> Result<(), AttachError> {
     use std::os::fd::AsRawFd;
-    let data = format!("fd={},rootmode=100000,user_id=0,group_id=0\0", fuse.as_raw_fd());
+
+    use crate::hold::fuse::MAX_IO;
+    let data = format!("fd={},rootmode=100000,user_id=0,group_id=0,max_read={MAX_IO}\0", fuse.as_raw_fd());
     let data = std::ffi::CStr::from_bytes_with_nul(data.as_bytes()).expect("one zero byte, at the end");
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("ashlar", file, "fuse.ashlar", flags, data)

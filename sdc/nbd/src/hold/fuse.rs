@@ -11,6 +11,7 @@ pub(crate) const IN_HEADER: usize = 40;
 /// Header of READ and WRITE arguments, bytes.
 pub(crate) const IO_ARGUMENTS: usize = 40;
 /// Largest READ or WRITE, bytes: what the kernel allows at most by default.
+/// Each mount gives it as `max_read`: the answer to INIT counts pages, which can be larger than 4 KiB.
 pub(crate) const MAX_IO: u32 = 1 << 20;
 /// The only file.
 const ROOT: u64 = 1;

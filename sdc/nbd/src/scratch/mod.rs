@@ -48,7 +48,10 @@ pub fn serve(disk: Arc<dyn Disk>) -> io::Result<OwnedFd> {
     let connection = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
     let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let number = connection.as_raw_fd().to_string();
-    for (key, value) in [("fd", &*number), ("rootmode", "100000"), ("user_id", "0"), ("group_id", "0")] {
+    let most = MAX_IO.to_string();
+    for (key, value) in
+        [("fd", &*number), ("max_read", &*most), ("rootmode", "100000"), ("user_id", "0"), ("group_id", "0")]
+    {
         fsconfig_set_string(&context, key, value)?;
     }
     fsconfig_create(&context)?;
