@@ -193,7 +193,12 @@ impl Install<'_> {
             self.ssh.send(&host.node, file, &to).map(|()| to)
         };
         let files = packages.iter().map(|package| send(package)).collect::<anyhow::Result<Vec<_>>>()?;
-        let mut steps = vec![format.install(&files.join(" "))];
+        let mut steps = Vec::new();
+        if let Some(key) = self.source.key(platform) {
+            self.ssh.send(&host.node, key, &format!("{CACHE}/key.asc"))?;
+            steps.push(format!("rpm --import {CACHE}/key.asc"));
+        }
+        steps.push(format.install(&files.join(" ")));
         if packages.contains(&"ashlar-sds") {
             steps.push(format!("[ -x /usr/sbin/smartctl ] || {}", format.try_to_install("smartmontools")));
         }

@@ -37,11 +37,22 @@ impl Format {
         }
     }
 
-    /// Prints the version of the package that the shell variable `package` names. It fails if the host does not know it.
+    /// Prints the version of the package that the shell variable `package` names. It fails unless that is completely installed.
     pub fn version(self) -> &'static str {
         match self {
-            Self::Deb => "dpkg-query -W -f '${Version}' $package 2>/dev/null",
+            Self::Deb => {
+                "dpkg-query -W -f '${db:Status-Status} ${Version}\\n' $package 2>/dev/null \
+                 | awk '$1 ~ /^(installed|triggers)/ { print $2; found = 1 } END { exit !found }'"
+            }
             Self::Rpm => "rpm -q --queryformat '%{VERSION}-%{RELEASE}' $package 2>/dev/null",
+        }
+    }
+
+    /// Succeeds if anything is left of that package, if only its configuration.
+    pub fn is_known(self) -> &'static str {
+        match self {
+            Self::Deb => "dpkg-query -W $package >/dev/null 2>&1",
+            Self::Rpm => "rpm -q $package >/dev/null 2>&1",
         }
     }
 
@@ -81,8 +92,8 @@ impl Format {
     }
 }
 
-/// A fresh host has no lists of packages, or old ones.
+/// A fresh host has no lists of packages, or old ones. apt must not solve a conflict by removing what the host is there for.
 fn apt_install(packages: &str) -> String {
-    let install = format!("{APT} --no-install-recommends install {packages}");
+    let install = format!("{APT} --no-install-recommends --no-remove install {packages}");
     format!("{install} || {{ timeout 120 {APT} update || true; {install}; }}")
 }

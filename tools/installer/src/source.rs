@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use crate::catalog::{Catalog, Platform};
+use crate::packaging::Format;
 use crate::repository::{self, Repository};
 
 #[derive(clap::Args)]
@@ -49,6 +50,9 @@ impl Options {
     }
 }
 
+/// The public key in a release folder.
+const KEY: &str = "ashlar.asc";
+
 #[derive(Default)]
 pub struct Source {
     pub catalog: Catalog,
@@ -56,6 +60,7 @@ pub struct Source {
     repository: Option<Repository>,
     /// The files on this machine, by their paths in the catalog.
     fetched: BTreeMap<String, PathBuf>,
+    key: Option<PathBuf>,
 }
 
 impl fmt::Display for Source {
@@ -81,7 +86,15 @@ impl Source {
             None => self.folder.join(path),
         };
         self.fetched.insert(path.to_owned(), file);
+        if let (Some(repository), Format::Rpm, None) = (&self.repository, platform.format, &self.key) {
+            self.key = Some(repository.fetch(KEY)?);
+        }
         Ok(())
+    }
+
+    /// The key that has signed the packages of a platform, if its hosts may check them.
+    pub fn key(&self, platform: &Platform) -> Option<&Path> {
+        self.key.as_deref().filter(|_| platform.format == Format::Rpm)
     }
 
     /// The file of a package that was fetched.

@@ -41,10 +41,10 @@ impl Install<'_> {
             "ashlar-mdm ashlar-scli ashlar-inspect ashlar-doc",
         ] {
             self.each(&all, |host| {
-                let (version, remove) = (host.facts.platform.format.version(), host.facts.platform.format.remove());
+                let (is_known, remove) = (host.facts.platform.format.is_known(), host.facts.platform.format.remove());
                 let script = format!(
                     "for package in {packages}; do
-                        {version} >/dev/null || continue
+                        {is_known} || continue
                         [ $package != ashlar-sdc ] || systemctl stop ashlar-volumes
                         {remove}
                     done"

@@ -3,6 +3,7 @@
 mod blank;
 pub mod cluster;
 mod password;
+mod record;
 
 use anyhow::Context;
 use serde_json::Value;
@@ -31,9 +32,12 @@ impl Install<'_> {
         for host in self.proxmox_nodes() {
             self.run(host, "hiding the disks of guests from LVM", "ashlar-pve filter-lvm")?;
         }
-        if self.run_silently(node, "looking for the storage", STORAGES)?.trim().is_empty() {
+        if self.run_silently(node, "looking for the storage", STORAGES)?.trim().is_empty()
+            && !self.restore_storages(node)?
+        {
             self.add_storage(node)?;
         }
+        self.record_storages(node)?;
         self.replace_password(node)
     }
 
@@ -94,7 +98,8 @@ impl Install<'_> {
         self.each(&nodes, |host| self.run(host, "looking for running guests", refuse_if_used).map(drop))?;
         let Some(node) = nodes.first() else { return Ok(()) };
         let script = format!(
-            "for storage in $({STORAGES}); do pvesm remove $storage; done; rm -f {PENDING} {} {}",
+            "for storage in $({STORAGES}); do pvesm remove $storage; done; rm -f {PENDING} {} {} {}",
+            record::RECORD,
             password::NEXT,
             cluster::TABLE
         );
