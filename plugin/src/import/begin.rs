@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use docker_engine::client::Engine;
 use mdm_api::command::SystemView;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::record::Record;
 use super::source::{self, Origin, Storage};
@@ -73,8 +74,26 @@ pub async fn new(
         origin.fate(name) != Fate::SetAside || find(&kept).await?.is_none(),
         "volume '{kept}' exists, and the old data would get that name: remove it first if you no longer need it"
     );
+    if let (Origin::Volume { storage: Storage::Local(path), .. }, Fate::SetAside) = (&origin, origin.fate(name)) {
+        check_movable(path)?;
+    }
     let options = arguments.options.iter().cloned().collect();
     Ok(Some(Record { origin, options, volume: None, compared: None, was_removal_requested: false }))
+}
+
+/// The old data is set aside by renaming its directory into another volume, which cannot cross a mount.
+fn check_movable(data: &Path) -> anyhow::Result<()> {
+    for path in data.ancestors().take(2) {
+        let about = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+        let about = about.with_context(|| format!("cannot read {}", path.display()))?;
+        ensure!(
+            !about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),
+            "{} is a mount point, so the old data cannot be set aside: import under another name, with --from {}",
+            path.display(),
+            data.display()
+        );
+    }
+    Ok(())
 }
 
 fn directory(config: &Config, path: &str) -> anyhow::Result<Origin> {
@@ -120,4 +139,18 @@ pub fn consent(arguments: &Arguments, origin: &Origin) -> anyhow::Result<()> {
         _ => ensure!(!arguments.remove_old, "--remove-old is only for volumes of other plugins: omit it"),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_on_a_disk_of_its_own_is_refused_before_any_downtime() {
+        for data in ["/proc", "/proc/sys"] {
+            let refusal = check_movable(data.as_ref()).unwrap_err().to_string();
+            assert!(refusal.starts_with("/proc is a mount point") && refusal.ends_with(&format!("--from {data}")));
+        }
+        check_movable("/proc/self/fd".as_ref()).unwrap();
+    }
 }

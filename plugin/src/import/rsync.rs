@@ -15,10 +15,14 @@ use super::tree::Survey;
 /// What is kept. Times are compared to the nanosecond. With only one `--xattrs`, rsync leaves out the attributes of `--fake-super`.
 const KEEP: [&str; 8] =
     ["--archive", "--hard-links", "--acls", "--xattrs", "--xattrs", "--numeric-ids", "--delete", "--modify-window=-1"];
+/// Other attributes belong to the old file system, such as `btrfs.compression`, and the new one would refuse them.
+const ATTRIBUTES: [&str; 4] =
+    ["--filter=+x user.*", "--filter=+x trusted.*", "--filter=+x security.*", "--filter=-x *"];
 /// Only changed blocks of a file are written.
 const IN_PLACE: [&str; 3] = ["--sparse", "--inplace", "--no-whole-file"];
-/// Exit codes for files that could not be read or have vanished, as happens while an application writes.
-const INCOMPLETE: [i32; 2] = [23, 24];
+/// The exit code for files that could not be copied. A file that shrinks meanwhile can cause it too.
+const FAILED_FILES: i32 = 23;
+const VANISHED_FILES: i32 = 24;
 const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a pass has done.
@@ -26,12 +30,13 @@ pub struct Pass {
     /// What the copy did not have yet.
     pub new_bytes: u64,
     pub is_complete: bool,
+    pub has_failed_files: bool,
 }
 
 /// Starts rsync, so that it ends with this process. Both paths are absolute, so it takes neither for an option or a host.
 fn start(options: &[&str], from: &Path, to: &Path) -> anyhow::Result<Child> {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP).args(options).arg("--");
+    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP).args(ATTRIBUTES).args(options).arg("--");
     command.arg(from.join("")).arg(to.join("")).env("LC_ALL", "C");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().context("cannot run rsync")
 }
@@ -62,11 +67,11 @@ pub async fn copy(from: &Path, to: &Path, source: &Survey, reads_all: bool) -> a
         }
     }
     let status = child.wait().await?;
-    if !status.success() && !status.code().is_some_and(|code| INCOMPLETE.contains(&code)) {
+    if !matches!(status.code(), Some(0 | FAILED_FILES | VANISHED_FILES)) {
         bail!("rsync failed ({status})");
     }
     let new_bytes = number_after(&last, "Literal data:").context("rsync did not report what it has copied")?;
-    Ok(Pass { new_bytes, is_complete: status.success() })
+    Ok(Pass { new_bytes, is_complete: status.success(), has_failed_files: status.code() == Some(FAILED_FILES) })
 }
 
 /// Reads both trees completely, and returns the first difference in rsync's words.

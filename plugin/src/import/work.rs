@@ -52,11 +52,7 @@ impl<'a> Import<'a> {
         loop {
             match decide(&self.observe().await?) {
                 Step::Create => self.create().await?,
-                Step::FirstPass => {
-                    say("First pass: copying while the containers run.")?;
-                    self.pass(false).await?;
-                    self.has_first_pass = true;
-                }
+                Step::FirstPass => self.first_pass().await?,
                 Step::Wait => self.wait().await?,
                 Step::LastPass => self.last_pass().await?,
                 Step::Unmount => self.target.unmount().await?,
@@ -189,8 +185,8 @@ impl<'a> Import<'a> {
         self.find_new_copy().await?.map(drop).context("the plugin serves another system or project than this login")
     }
 
-    /// Copies what differs. Returns the source's directory, and its fingerprint from before the pass if all files were copied.
-    async fn pass(&mut self, reads_all: bool) -> anyhow::Result<(PathBuf, Option<String>)> {
+    /// Copies what differs. Returns the source's directory, and its fingerprint from before the pass.
+    async fn pass(&mut self, reads_all: bool) -> anyhow::Result<(PathBuf, String, rsync::Pass)> {
         self.note(|record| record.compared = None)?;
         let (from, to) = (self.source.folder(Place::Original).await?, self.target.mount().await?);
         let (source, copy) = (Survey::of(&from).await?, Survey::of(&to).await?);
@@ -214,14 +210,30 @@ impl<'a> Import<'a> {
         let flushed = tokio::task::spawn_blocking(move || rustix::fs::syncfs(folder)).await?;
         flushed.with_context(|| format!("cannot write to volume '{name}'"))?;
         say(&format!("  {} copied; the source holds {}", size(pass.new_bytes), size(source.bytes)))?;
-        Ok((from, pass.is_complete.then_some(source.fingerprint)))
+        Ok((from, source.fingerprint, pass))
+    }
+
+    /// Finds what the copy cannot hold, before anybody stops a container.
+    async fn first_pass(&mut self) -> anyhow::Result<()> {
+        const TRIES: u32 = 3;
+        say("First pass: copying while the containers run.")?;
+        for _ in 0..TRIES {
+            if !self.pass(false).await?.2.has_failed_files {
+                self.has_first_pass = true;
+                return Ok(());
+            }
+        }
+        bail!(
+            "some files could not be copied in {TRIES} passes: see the messages of rsync above, remove the cause, and run this \
+             command again"
+        )
     }
 
     async fn last_pass(&mut self) -> anyhow::Result<()> {
         say(if self.rounds == 0 { "Last pass: copying what has changed." } else { "Repeating the last pass." })?;
         self.rounds += 1;
-        let (from, fingerprint) = self.pass(self.rounds > 1).await?;
-        if fingerprint.is_none() {
+        let (from, fingerprint, pass) = self.pass(self.rounds > 1).await?;
+        if !pass.is_complete {
             return say("  Some files could not be copied.");
         }
         say("Comparing all files.")?;
@@ -229,7 +241,7 @@ impl<'a> Import<'a> {
         self.target.unmount().await?;
         match rsync::difference(&from, &self.target.mount().await?).await? {
             Some(difference) => say(&format!("  The copy differs: {difference}")),
-            None => self.note(|record| record.compared = fingerprint),
+            None => self.note(|record| record.compared = Some(fingerprint)),
         }
     }
 

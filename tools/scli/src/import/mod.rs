@@ -52,7 +52,7 @@ pub fn command() -> Command {
         .arg(option("storage-pool", "Storage pool of the new volume; optional if there is only one"))
         .arg(option("encryption-key", "Encrypt the volume with the key of this name in sdc.toml"))
         .arg(
-            option("raw", "Copy the bytes as they are, even if they look like qcow2, an archive or another format")
+            option("raw", "Copy the bytes as they are, even if they look like qcow2, an archive or an incomplete disk")
                 .action(ArgAction::SetTrue),
         )
         .after_help(

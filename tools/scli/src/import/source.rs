@@ -15,6 +15,7 @@ use sdc_nbd::client::ClientError;
 use sdc_nbd::remote::Remote;
 
 use crate::holes::blocks_with_data;
+use crate::mount::partitions;
 use crate::signature::{self, FOOTER_BYTES, PROBE_BYTES, Wrapping};
 
 /// How long an NBD server may be silent.
@@ -40,10 +41,11 @@ impl Source {
         let opened = if name.contains("://") { open_export(&name) } else { open_path(&name) };
         let (kind, size_bytes) = opened.with_context(|| format!("cannot import {name}"))?;
         ensure!(size_bytes > 0, "cannot import {name}: it is empty");
+        ensure!(i64::try_from(size_bytes).is_ok(), "cannot import {name}: no disk has its size of {size_bytes} bytes");
         Ok(Self { name, size_bytes, kind })
     }
 
-    /// Fails, and says what to do, if the source is not the raw bytes of a disk.
+    /// Fails, and says what to do, if the source is not the raw bytes of a whole disk.
     pub fn check_raw(&self) -> anyhow::Result<()> {
         let mut first = vec![0; PROBE_BYTES.next_power_of_two()];
         self.read(0, &mut first)?;
@@ -52,7 +54,7 @@ impl Source {
         let mut last = vec![0; (self.size_bytes - start) as usize];
         self.read(start, &mut last)?;
         let footer = &last[last.len().saturating_sub(FOOTER_BYTES)..];
-        let Some(wrapping) = signature::wrapping(&first, footer) else { return Ok(()) };
+        let Some(wrapping) = signature::wrapping(&first, footer) else { return self.check_partitions(&first) };
         let name = &self.name;
         let file = if matches!(self.kind, Kind::Export(_)) { "FILE" } else { name };
         let (format, way) = match wrapping {
@@ -67,6 +69,24 @@ impl Source {
             Wrapping::Packed(format, tool) => (format, format!("unpack it with `{tool}`, and import the disk in it")),
         };
         bail!("{name} has the format {format}, and is not a raw disk: {way}. To copy its bytes as they are, add --raw")
+    }
+
+    fn check_partitions(&self, first: &[u8]) -> anyhow::Result<()> {
+        // The boot sector of a file system can look like a table.
+        if signature::content(first).is_some() {
+            return Ok(());
+        }
+        let read = |offset: u64, length: usize| {
+            let offset = offset.min(self.size_bytes);
+            let (start, skipped) = (offset - offset % BLOCK_BYTES, (offset % BLOCK_BYTES) as usize);
+            let mut blocks = vec![0; (skipped + length).next_multiple_of(BLOCK_BYTES as usize)];
+            if start < self.size_bytes {
+                self.read(start, &mut blocks).map_err(std::io::Error::other)?;
+            }
+            Ok(blocks[skipped..][..length].to_vec())
+        };
+        let Some(defect) = partitions::defect(&read, self.size_bytes)? else { return Ok(()) };
+        bail!("cannot import {}: {defect}. To copy its bytes as they are, add --raw", self.name)
     }
 
     pub fn read(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()> {

@@ -35,6 +35,8 @@ pub struct FileSystem {
     pub kind: Kind,
     pub range: Range<u64>,
     pub partition: Option<u32>,
+    /// All partitions of the disk, if it was chosen among several without being named.
+    pub among: Option<String>,
 }
 
 /// The file system in the wanted partition, or else the only one of the disk.
@@ -62,7 +64,7 @@ pub fn choose(read: Read<'_>, size_bytes: u64, wanted: Option<u32>) -> anyhow::R
     };
     let listed = Vec::from_iter(all.iter().zip(&contents).map(describe)).join(", ");
     match Vec::from_iter(contents.iter().flatten())[..] {
-        [only] => Ok(only.clone()),
+        [only] => Ok(FileSystem { among: (all.len() > 1).then_some(listed), ..only.clone() }),
         [] => bail!("its partitions are {listed}; {ONLY}"),
         _ => bail!("it has several file systems: choose one with --partition; its partitions are {listed}"),
     }
@@ -78,8 +80,8 @@ fn look(
     Ok(match classify(&first, &[]) {
         // The kernel would look for that journal among the devices of this host, and write to it.
         Content::Ext4 { .. } if has_external_journal(&first) => Err("a file system whose journal is on another device"),
-        Content::Ext4 { .. } => Ok(FileSystem { kind: Kind::Ext4, range, partition }),
-        Content::Xfs { .. } => Ok(FileSystem { kind: Kind::Xfs, range, partition }),
+        Content::Ext4 { .. } => Ok(FileSystem { kind: Kind::Ext4, range, partition, among: None }),
+        Content::Xfs { .. } => Ok(FileSystem { kind: Kind::Xfs, range, partition, among: None }),
         _ => Err(signature::content(&first).unwrap_or("no known file system")),
     })
 }
@@ -109,6 +111,7 @@ mod tests {
         assert!(chosen(&disk, None).unwrap_err().starts_with("its partitions are 1 (LUKS encryption, 4 KiB), 2 (no "));
         disk[8192..][..4].copy_from_slice(b"XFSB");
         assert_eq!(chosen(&disk, None), Ok((Kind::Xfs, 8192)));
+        assert!(choose(&reader(&disk), 32 << 10, None).unwrap().among.unwrap().starts_with("1 (LUKS encryption"));
         disk[12_288 + 1080..][..2].copy_from_slice(&[0x53, 0xef]);
         assert!(chosen(&disk, None).unwrap_err().ends_with("2 (xfs, 4 KiB), 3 (ext4, 4 KiB)"));
         assert_eq!(chosen(&disk, Some(3)), Ok((Kind::Ext4, 12_288)));

@@ -11,7 +11,7 @@ pub mod backup;
 mod disk;
 mod layout;
 pub mod mounter;
-mod partitions;
+pub mod partitions;
 pub mod snapshot;
 mod table;
 
@@ -140,6 +140,11 @@ impl Request {
         let partition = file_system.partition.map(|number| format!(" in partition {number}")).unwrap_or_default();
         let files = files_of(directory, subject.labels);
         let hint = if files == *directory { String::new() } else { format!(" The container's files are in {files}.") };
+        if let Some(all) = &file_system.among {
+            remark(&format!(
+                "only one partition has ext4 or XFS, and the files of the others are not shown. The partitions are {all}"
+            ));
+        }
         let text = format!(
             "Mounted {} read-only at {directory} ({kind}{partition}).{hint} Press Ctrl-C to unmount it.",
             subject.title

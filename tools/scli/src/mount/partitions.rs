@@ -24,18 +24,47 @@ pub struct Partition {
 
 /// The partitions that lie within the disk. None if it has no table.
 pub fn partitions(read: Read<'_>, size_bytes: u64) -> std::io::Result<Vec<Partition>> {
-    let primary = mbr_entries(&read(0, SECTOR_BYTES as usize)?);
-    let mut found =
-        if primary.iter().any(|entry| entry.kind == PROTECTIVE) { gpt(read)? } else { mbr(read, &primary)? };
+    let mut found = table(read)?.partitions;
     found.retain(|Partition { range, .. }| 0 < range.start && range.start < range.end && range.end <= size_bytes);
     Ok(found)
+}
+
+/// Why a volume with the bytes of this disk would not show its partitions as they were.
+pub fn defect(read: Read<'_>, size_bytes: u64) -> std::io::Result<Option<String>> {
+    let Table { partitions, sector_bytes } = table(read)?;
+    if sector_bytes != SECTOR_BYTES {
+        return Ok(Some(format!(
+            "its partition table is for sectors of {sector_bytes} bytes, and a volume has sectors of {SECTOR_BYTES}: import its \
+             partitions one by one"
+        )));
+    }
+    let last = partitions.iter().filter(|own| own.range.end > size_bytes).max_by_key(|own| own.range.end);
+    Ok(last.map(|Partition { number, range }| {
+        format!(
+            "it ends at byte {size_bytes}, but its partition {number} at byte {}: copy the whole disk again",
+            range.end
+        )
+    }))
+}
+
+struct Table {
+    partitions: Vec<Partition>,
+    sector_bytes: u64,
+}
+
+fn table(read: Read<'_>) -> std::io::Result<Table> {
+    let primary = mbr_entries(&read(0, SECTOR_BYTES as usize)?);
+    if primary.iter().any(|entry| entry.kind == PROTECTIVE) {
+        return gpt(read);
+    }
+    Ok(Table { partitions: mbr(read, &primary)?, sector_bytes: SECTOR_BYTES })
 }
 
 fn little(bytes: &[u8], at: usize, width: usize) -> u64 {
     bytes.iter().skip(at).take(width).rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-fn gpt(read: Read<'_>) -> std::io::Result<Vec<Partition>> {
+fn gpt(read: Read<'_>) -> std::io::Result<Table> {
     // A disk that was imported may have had large sectors.
     for sector_bytes in [SECTOR_BYTES, 4096] {
         let header = read(sector_bytes, SECTOR_BYTES as usize)?;
@@ -50,9 +79,9 @@ fn gpt(read: Read<'_>) -> std::io::Result<Vec<Partition>> {
             let (first, end) = (little(entry, 32, 8), little(entry, 40, 8).saturating_add(1));
             Partition { number, range: first.saturating_mul(sector_bytes)..end.saturating_mul(sector_bytes) }
         };
-        return Ok(used.map(partition).collect());
+        return Ok(Table { partitions: used.map(partition).collect(), sector_bytes });
     }
-    Ok(Vec::new())
+    Ok(Table { partitions: Vec::new(), sector_bytes: SECTOR_BYTES })
 }
 
 /// A used entry of an MBR, or of a table in an extended partition.
@@ -77,6 +106,10 @@ fn mbr_entries(sector: &[u8]) -> Vec<Entry> {
     let Some(table) = sector.get(446..512).and_then(|table| table.strip_suffix(&[0x55, 0xaa])) else {
         return Vec::new();
     };
+    // The boot sector of NTFS or FAT ends in the same way, and has code or text here. An entry begins with its boot flag.
+    if table.chunks(16).any(|entry| entry[0] & 0x7f != 0) {
+        return Vec::new();
+    }
     let entry = |(slot, bytes): (u32, &[u8])| {
         let [start, length] = [8, 12].map(|at| little(bytes, at, 4) * SECTOR_BYTES);
         Entry { slot, kind: bytes[4], start, length }
@@ -146,6 +179,21 @@ pub mod tests {
             disk[second + 128..][..128].fill(0xff);
             let scale = size as u64 / 512;
             assert_eq!(sectors(&disk), [(2, 8 * scale, 16 * scale)]);
+            let defect = defect(&reader(&disk), disk.len() as u64).unwrap();
+            assert_eq!(defect.is_some_and(|text| text.contains("sectors of 4096 bytes")), size == 4096);
         }
+    }
+
+    #[test]
+    fn a_disk_that_ends_before_its_last_partition_has_a_defect() {
+        let mut disk = vec![0; 100 * 512];
+        put_mbr(&mut disk, 0, &[(0x83, 2, 8), (0x83, 10, 90)]);
+        let defect = |disk: &[u8]| defect(&reader(disk), disk.len() as u64).unwrap();
+        assert_eq!(defect(&disk), None);
+        assert!(
+            defect(&disk[..50_000]).unwrap().starts_with("it ends at byte 50000, but its partition 2 at byte 51200")
+        );
+        disk[446..510].fill(b'x');
+        assert_eq!(defect(&disk), None, "text in a boot sector is no table");
     }
 }
