@@ -173,6 +173,7 @@ impl World {
         self.replace_wiped_member()?;
         let is_mapped = self.map_again()?;
         self.end_target_maintenance()?;
+        self.end_room_maintenance()?;
         self.await_steady_servers()?;
         // An incident judges statements by probes, which need their mappings.
         if self.core.plan.follows_remedies && is_mapped {

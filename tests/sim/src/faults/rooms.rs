@@ -63,6 +63,17 @@ impl World {
         true
     }
 
+    /// It lasts for hours if it began while the managers' clocks were wrong.
+    pub(crate) fn end_room_maintenance(&mut self) -> Result<(), String> {
+        let servers = self.state().into_iter().flat_map(|state| state.sds().values());
+        let zones = servers.filter(|sds| sds.maintenance.is_some()).filter_map(|sds| sds.zone);
+        for zone in std::collections::BTreeSet::from_iter(zones) {
+            let zone = ObjectRef(zone.to_string());
+            crate::cluster::command(self, AdminCommand::Zone(ZoneCommand::EndMaintenance { zone }))?;
+        }
+        Ok(())
+    }
+
     /// Its hosts return one after the other.
     fn switch_room_off(&mut self, plan: &Plan, room: usize, duration: Time) {
         for node in plan.nodes_in(room) {
