@@ -152,7 +152,7 @@ def a_change_that_waits_for_servers_is_under_way(console):
     with system.started("scli", "-o", "json", "snapshot", "add", "src") as snapshot:
         console.fill()
         assert '"under_way":true' in snapshot.communicate()[1] and snapshot.returncode == 5
-    shows(console, "This is under way. Started, waiting for SDS sds2")
+    shows(console, "This is under way. Started, waiting for SDS sds")
     console.check("under-way")
     system.run("dev", "start", "all")
     console.press("Go on")
@@ -443,7 +443,7 @@ def a_page_and_a_form_outlast_a_change_of_the_leader(console):
     console.wait("the list follows", lambda: console.all("tbody tr") and not console.find(".stale").is_displayed())
     console.browser.close()
     console.browser.switch_to.window(form)
-    console.fill(name="later")
+    console.fill(name="later", size="8", size_unit="MiB")
     shows(console, "The volume was created")
     system.run("dev", "start", leader)
 

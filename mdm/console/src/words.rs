@@ -226,7 +226,9 @@ pub fn takes_away(verb: &Verb) -> bool {
 
 /// True if a verb is always confirmed, whatever its values are.
 pub fn is_destructive(verb: &Verb) -> bool {
-    takes_away(verb) || verb.noun == "device" && matches!(verb.verb, "replace" | "grow")
+    // The restore of a backup loses something only with `replace`.
+    takes_away(verb) && (verb.noun, verb.verb) != ("backup", "restore")
+        || verb.noun == "device" && matches!(verb.verb, "replace" | "grow")
 }
 
 /// What the page after a form says. It stays there, so it tells what has happened, and not how things are. `query` has the form's flags.

@@ -61,7 +61,11 @@ impl Sent {
         match error.into() {
             ClientError::Refused(error) => Stopped(
                 Why::refused(self.verb, &error, 0),
-                if error.code == ErrorCode::PermissionDenied { 403 } else { 409 },
+                match error.code {
+                    ErrorCode::InvalidArgument => 400,
+                    ErrorCode::PermissionDenied => 403,
+                    _ => 409,
+                },
             ),
             error => unanswered(error).into(),
         }
