@@ -34,9 +34,8 @@ impl Verb {
             ("audit" | "user", "list") if !is_limited && role.includes(ADMINISTRATOR) => true,
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
-            ("volume", "where" | "backup") => false,
+            ("volume", "where" | "move" | "backup") => false,
             ("volume" | "snapshot" | "share" | "trash" | "protection" | "status", _)
-            | ("job", "cancel")
             | (
                 "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"
                 | "project",

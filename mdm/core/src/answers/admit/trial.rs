@@ -4,6 +4,7 @@ use mdm_api::command::AdminCommand as Admin;
 use mdm_api::error::CommandError;
 
 use super::{Circumstances, Leader, admit, meets_policy};
+use crate::observed::capacity::thick_room;
 use crate::{Command, LogEntry, State, apply};
 
 /// Why the first of the commands would be refused if all were given now, one after the other.
@@ -23,7 +24,7 @@ pub fn try_all(
             continue;
         }
         let command = Command::Admin(command);
-        let thick_room = crate::capacity::thick_room(&trial, leader.observed(), &command);
+        let thick_room = thick_room(&trial, leader.observed(), &command);
         let (at_s, project) = (circumstances.now_s, circumstances.project.map(str::to_owned));
         apply(&mut trial, &LogEntry { request_id: 0, at_s, random: [0; 32], command, by: None, project, thick_room })
             .result?;

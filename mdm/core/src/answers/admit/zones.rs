@@ -17,10 +17,15 @@ use crate::observed::topology::Hosts;
 /// The command as it is logged, or why it is not.
 pub(super) fn admit(state: &State, leader: &dyn Leader, now: Nanos, mut command: Admin) -> Result<Admin, CommandError> {
     let Admin::Zone(own) = &mut command else { return Ok(command) };
+    // The log refuses what cannot be done at all, and the audit list then has the attempt.
     match own {
+        ZoneCommand::Prefer { zone: Some(zone) }
+        | ZoneCommand::Maintain { zone, .. }
+        | ZoneCommand::Rehearse { zone }
+            if state.find_zone(zone).is_err() => {}
         ZoneCommand::Set { zone, hosts } => {
+            check_spelling(state, zone)?;
             *hosts = daemons_of(state, hosts)?;
-            // The log refuses what cannot be done at all, and the audit list then has the attempt.
             if let Ok(changed) = state.with_zone(Some(zone), hosts) {
                 let remedy = "add devices in the smaller zone first, or remove volumes";
                 removal::check_fit_after(state, &changed, leader.observed(), "spread over the zones", remedy)?;
@@ -34,10 +39,29 @@ pub(super) fn admit(state: &State, leader: &dyn Leader, now: Nanos, mut command:
     Ok(command)
 }
 
+/// A slip of the shift key must not make a third room.
+fn check_spelling(state: &State, name: &str) -> Result<(), CommandError> {
+    let is_alike = |other: &&String| other.to_lowercase() == name.to_lowercase();
+    match state.zones().names.values().find(is_alike).filter(|_| state.zones().find(name).is_none()) {
+        Some(other) => refuse(
+            ErrorCode::WrongState,
+            format!("Zone '{other}' differs from '{name}' only in letter case"),
+            format!("write '{other}', or choose another name"),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The ids of all daemons on these hosts, or else the first name that is no host.
 fn daemons_of(state: &State, named: &[ObjectRef]) -> Result<Vec<ObjectRef>, CommandError> {
     let (hosts, mut ids) = (Hosts::of(state), BTreeSet::new());
     for text in named {
-        ids.extend(daemons_on(state, &hosts, &text.0)?);
+        match daemons_on(state, &hosts, &text.0) {
+            Err(error) if error.code == ErrorCode::NotFound && text.0.parse::<SdsId>().is_err() => {
+                return Ok(vec![text.clone()]);
+            }
+            found => ids.extend(found?),
+        }
     }
     // The ids of all kinds are written alike.
     Ok(ids.into_iter().map(|id| ObjectRef(SdsId(id).to_string())).collect())

@@ -378,6 +378,13 @@ impl<'a> Asked<'a> {
             return Err(CommandError::new(ErrorCode::WrongState, message, self.in_words(vec![link])));
         }
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
+        // After the loss of a zone, the other one may have all copies already, although they are more than its share.
+        let is_complete = |record: &PgRecord| {
+            record.config.pg.pool == own.pool.id && self.copies_left(record) >= usize::from(own.pool.copies)
+        };
+        if own.pool.extra.zone_copies_max.is_some() && self.groups().all(is_complete) {
+            return Ok(());
+        }
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
         let found = others.filter_map(|row| self.facts.causes.outage(row)).chain([own.more_space()]).collect();
         let shards = if self.facts.survey.widest_row(own.pool.id) > 0 { " and shards" } else { "" };

@@ -41,6 +41,9 @@ impl Asked<'_> {
             let thinned = self.thinned();
             let copies = match (thinned.alone, thinned.all) {
                 (0, 0) => "No data loses a copy.".to_owned(),
+                (0, bytes) if self.parts.servers.len() > 1 => {
+                    format!("About {} of data have fewer copies during the stop.", size(bytes))
+                }
                 (0, bytes) => format!("About {} of data have one copy fewer during the stop.", size(bytes)),
                 (bytes, _) => format!("About {} of data have only one copy during the stop.", size(bytes)),
             };
@@ -102,7 +105,7 @@ impl Asked<'_> {
         let remedy = if pool.min_isr >= pool.copies {
             let (name, fewer) = (&pool.name, pool.copies - 1);
             format!("allow writes with one copy fewer: `scli storage-pool set {name} --min-in-sync {fewer}`")
-        } else if self.parts.is_zone && own.clone().any(has_no_margin) {
+        } else if self.is_one_zone() && own.clone().any(has_no_margin) {
             "a zone holds too many copies of the same data: `scli alert list` says how to spread them".to_owned()
         } else if own.clone().any(has_no_margin) {
             format!("these data servers hold copies{shards} of the same data: stop only one of them at a time")
@@ -116,6 +119,11 @@ impl Asked<'_> {
             pool.name
         );
         Err(CommandError::new(ErrorCode::WrongState, message, remedy))
+    }
+
+    fn is_one_zone(&self) -> bool {
+        let zones = self.devices.iter().filter_map(|device| self.facts.state.slot_of(*device)).map(|slot| slot.zone);
+        self.parts.is_zone && BTreeSet::from_iter(zones).len() == 1
     }
 
     /// Each NVMe host must keep a path.

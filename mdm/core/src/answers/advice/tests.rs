@@ -228,3 +228,23 @@ proptest! {
         prop_assert_eq!(advice.may, held.iter().all(serves), "{:?}", advice);
     }
 }
+
+#[test]
+fn the_servers_of_a_lost_room_can_be_removed_once_the_other_room_has_all_copies() {
+    let mut live = system(4);
+    let servers = Vec::from_iter(live.world.state.sds().keys().copied());
+    for (room, own) in ["room-a", "room-b"].into_iter().zip(servers.chunks(2)) {
+        own.iter().for_each(|sds| live.world.move_server(*sds, &format!("host{sds}:7072")));
+        live.world.set_zone(room, own.iter().map(|sds| sds.0)).unwrap();
+    }
+    live.pass(120_000);
+    let both = ask(&live, Plan::Stop, &["room-a", "room-b"]).unwrap();
+    assert!(text(&both, "What to do").contains("stop only one of them"), "{both:?}");
+    servers[..2].iter().for_each(|sds| live.kill(*sds));
+    live.pass(10_000);
+    let lost = servers[0].to_string();
+    assert!(!ask(&live, Plan::Remove, &[&lost]).unwrap().may);
+    live.pass(2_000_000);
+    let advice = ask(&live, Plan::Remove, &[&lost]).unwrap();
+    assert!(advice.may, "{advice:?}");
+}

@@ -150,7 +150,9 @@ impl State {
         } else if let Some(sdc) = self.sdcs.get_mut(&SdcId(id)) {
             (MapKey::Sdc(sdc.id), &mut sdc.zone)
         } else {
-            return refuse(ErrorCode::NotFound, format!("There is no daemon '{}' any more", daemon.0), "try again");
+            let message =
+                format!("There is no host '{}' with a data server, a metadata manager or a data client", daemon.0);
+            return refuse(ErrorCode::NotFound, message, "`scli host list` shows the hosts");
         };
         if std::mem::replace(own, zone) != zone {
             self.touch(key);

@@ -16,11 +16,20 @@ fn rooms() -> (Watch, Vec<SdsId>) {
     }
     world.set_zone("room-a", servers[..3].iter().map(|sds| sds.0)).unwrap();
     watch.live.pass(6000);
-    assert_eq!(watch.codes(), ["zone_critical"], "half of the servers have no zone");
+    assert_eq!(codes(&watch), ["zone_critical"], "half of the servers have no zone");
     watch.live.world.set_zone("room-b", servers[3..].iter().map(|sds| sds.0)).unwrap();
     watch.live.pass(120_000);
-    assert_eq!(watch.codes(), [""; 0]);
+    assert_eq!(codes(&watch), [""; 0]);
     (watch, servers)
+}
+
+/// The alerts, but for the one about its single manager.
+fn problems(watch: &Watch) -> Vec<mdm_api::command::Alert> {
+    watch.alerts().into_iter().filter(|alert| alert.code != "mdm_too_few").collect()
+}
+
+fn codes(watch: &Watch) -> Vec<String> {
+    problems(watch).into_iter().map(|alert| alert.code).collect()
 }
 
 fn order(watch: &mut Watch, command: ZoneCommand) -> mdm_api::command::CommandResult {
@@ -32,7 +41,7 @@ fn a_room_that_is_offline_is_named_in_place_of_its_servers() {
     let (mut watch, servers) = rooms();
     servers[3..].iter().for_each(|sds| watch.live.kill(*sds));
     watch.live.pass(5000);
-    let alerts = watch.alerts();
+    let alerts = problems(&watch);
     assert!(alerts.iter().any(|alert| alert.code == "zone_away" && alert.object == "zone room-b"), "{alerts:#?}");
     assert!(alerts.iter().all(|alert| !format!("{alert:?}").contains("sds4")), "{alerts:#?}");
 }
@@ -42,7 +51,7 @@ fn a_room_with_half_of_the_managers_is_named() {
     let (mut watch, servers) = rooms();
     watch.live.world.add_voter("second", &format!("host{}", servers[0]), 6612);
     watch.live.world.add_voter("third", &format!("host{}", servers[1]), 6613);
-    assert!(watch.codes().contains(&"managers_in_one_zone".to_owned()), "{:?}", watch.codes());
+    assert!(codes(&watch).contains(&"managers_in_one_zone".to_owned()), "{:?}", codes(&watch));
 }
 
 #[test]
@@ -55,7 +64,7 @@ fn three_copies_in_two_rooms_are_said_to_stop_with_one_of_them() {
         .admin(AdminCommand::SetStoragePool { storage_pool, copies: 3, min_isr: 2, rebuild: None })
         .unwrap();
     watch.live.pass(120_000);
-    let alerts = watch.alerts();
+    let alerts = problems(&watch);
     assert!(
         matches!(&alerts[..], [only] if only.code == "zone_critical" && only.remedy.contains("--copies 4")),
         "{alerts:#?}"
@@ -93,4 +102,13 @@ fn a_spread_pool_refuses_what_would_end_its_protection() {
     assert_eq!(code(world.admin(add.clone())), ErrorCode::WrongState, "its server has no zone");
     world.set_zone("room-b", [sds.0]).unwrap();
     world.admin(add).unwrap();
+}
+
+#[test]
+fn a_slip_in_a_name_makes_no_new_zone() {
+    let (mut watch, servers) = rooms();
+    assert_eq!(code(watch.live.world.set_zone("Room-A", [servers[0].0])), ErrorCode::WrongState);
+    let unknown = ZoneCommand::Set { zone: "room-c".to_owned(), hosts: vec!["sds1".into(), "nobody".into()] };
+    assert!(order(&mut watch, unknown).unwrap_err().message.starts_with("There is no host 'nobody'"));
+    assert_eq!(watch.live.world.state.zones().names.len(), 2);
 }
