@@ -419,11 +419,7 @@ impl World {
                 host.wipe(StoreId(store));
                 host.id = Some(id);
             }
-            if self.core.reach[node].powered {
-                self.start(node)
-            } else {
-                self.power_on(node)
-            }
+            self.power_on(node);
             let votes =
                 |world: &Self| world.state().is_some_and(|state| state.mdms().get(&id).is_some_and(|mdm| mdm.voter));
             if !self.run_until(60 * SECOND, votes) && self.core.watch.failure.is_none() {
