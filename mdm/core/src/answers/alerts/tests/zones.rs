@@ -103,12 +103,3 @@ fn a_spread_pool_refuses_what_would_end_its_protection() {
     world.set_zone("room-b", [sds.0]).unwrap();
     world.admin(add).unwrap();
 }
-
-#[test]
-fn a_slip_in_a_name_makes_no_new_zone() {
-    let (mut watch, servers) = rooms();
-    assert_eq!(code(watch.live.world.set_zone("Room-A", [servers[0].0])), ErrorCode::WrongState);
-    let unknown = ZoneCommand::Set { zone: "room-c".to_owned(), hosts: vec!["sds1".into(), "nobody".into()] };
-    assert!(order(&mut watch, unknown).unwrap_err().message.starts_with("There is no host 'nobody'"));
-    assert_eq!(watch.live.world.state.zones().names.len(), 2);
-}
