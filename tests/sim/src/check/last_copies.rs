@@ -157,10 +157,12 @@ impl World {
             };
             let has_damaged_shards =
                 || config.shard_devices().any(|holder| is_damaged_since(&holder, looked_at)) && is_cold();
-            // Nobody has led since the last look. A stalled disk has only finished a newer write, whose entry the members have lost.
+            // A stalled disk has only finished a newer write. Either nobody has led since the last look, and the members have lost its
+            // entry, or the primary cannot apply it yet, because it changes a part of the bad block.
             let is_superseded = || {
                 let good = self.blocks_on(&config, *device).unwrap_or_default().good;
-                before.primary.is_none() && good.iter().any(|other| (other.0, other.1) == (block.0, block.1))
+                (before.primary.is_none() || self.is_level_with_primary(&config, *device))
+                    && good.iter().any(|other| (other.0, other.1) == (block.0, block.1))
             };
             lost.contains(block)
                 && config.names(*device)
@@ -168,7 +170,6 @@ impl World {
                 && !is_damaged_since(device, looked_at)
                 && !has_damaged_shards()
                 && !is_superseded()
-                && !self.committed_blocks(pg, *device).is_some_and(|committed| committed.good.contains(block))
         };
         if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
             return Err(format!("I46: {pg} has overwritten the last good copy of {block:?}, on {device}"));
@@ -193,6 +194,16 @@ impl World {
             self.run_for(REPAIRED_WITHIN / 8);
         }
         Ok(())
+    }
+
+    /// True if a running copy is complete, and has committed exactly what the primary has.
+    fn is_level_with_primary(&self, config: &PgConfig, device: DeviceId) -> bool {
+        let committed = |device: DeviceId| {
+            let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
+            let (.., status) = replicas.find(|(own, at, _)| (*own, *at) == (config.pg, device))?;
+            status.complete.then_some(status.committed)
+        };
+        committed(device).is_some_and(|own| config.primary.and_then(committed) == Some(own))
     }
 
     /// What a running copy has without the entries that it does not know to be committed. It applies no such entry.
