@@ -78,6 +78,9 @@ impl Source {
         }
         let read = |offset: u64, length: usize| {
             let offset = offset.min(self.size_bytes);
+            if let Some(known) = first.get(offset as usize..).and_then(|rest| rest.get(..length)) {
+                return Ok(known.to_vec());
+            }
             let (start, skipped) = (offset - offset % BLOCK_BYTES, (offset % BLOCK_BYTES) as usize);
             let mut blocks = vec![0; (skipped + length).next_multiple_of(BLOCK_BYTES as usize)];
             if start < self.size_bytes {
