@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::epoch::JournalPosition;
+use mdm_api::event::{Event, EventFilter};
 use mdm_api::ids::DeviceId;
 
 use super::{Memory, Undo};
@@ -20,7 +21,8 @@ const OTHERS_RETURN_AFTER: Time = 7 * SECOND;
 /// What the managers know of a disk that was rolled back.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Knowledge {
-    Nothing,
+    /// With the number of their last event before the rollback.
+    Nothing(u64),
     /// They distrust it, and have not accepted an opening of it yet.
     Refused,
     /// They have accepted it as a suspect one.
@@ -89,7 +91,8 @@ impl World {
         }
         self.note_damage(node, slot);
         self.faults.memory = Memory::default();
-        self.faults.rollbacks.0.insert(device, Knowledge::Nothing);
+        let last = self.state().and_then(|state| state.events(&EventFilter::default(), 0).pop());
+        self.faults.rollbacks.0.insert(device, Knowledge::Nothing(last.map_or(0, |event| event.number)));
         self.core.marks.hit("F39");
         self.crash(node, false);
         if let Some(place) = self.sds(node).map(|host| &mut host.slots[slot]) {
@@ -110,13 +113,18 @@ impl World {
                 continue;
             };
             let is_in_sync = state.pgs().values().any(|group| group.config.isr.contains(&device));
+            // A disk with few groups may be distrusted, and be up to date again, between two looks. An event then tells of it.
+            let object = format!("device {} of SDS {}", record.name, state.sds()[&record.sds].name);
+            let is_told = |event: &Event| event.alert.code == "device_rolled_back" && event.alert.object == object;
+            let is_unknown = matches!(known, Knowledge::Nothing(after)
+                if !state.events(&EventFilter { after, within_s: None }, 0).iter().any(is_told));
             if is_accepted && record.suspect {
                 self.core.marks.hit_if("I62", known != Knowledge::Noticed);
                 self.faults.rollbacks.0.insert(device, Knowledge::Noticed);
-            } else if record.suspect && known == Knowledge::Nothing {
+            } else if record.suspect && matches!(known, Knowledge::Nothing(_)) {
                 // It may be accepted and catch up before the next look.
                 self.faults.rollbacks.0.insert(device, Knowledge::Refused);
-            } else if is_accepted && is_in_sync && known == Knowledge::Nothing {
+            } else if is_accepted && is_in_sync && is_unknown {
                 let text = format!("I62: {device} was rolled back, and counts as in sync");
                 self.core.watch.fail(self.core.now, text);
             } else if is_accepted {
