@@ -3,6 +3,7 @@
 //! `steps` decides, `work` observes and carries out. `source` is the old data, `target` the new volume, and `rsync` copies between them.
 
 mod begin;
+mod content;
 mod reach;
 mod record;
 mod rsync;

@@ -1,4 +1,4 @@
-//! Copies and compares trees with rsync, and shows how far it is.
+//! Copies and compares trees with rsync, and shows how far it is. Long files, and the comparison of content, are left to `content`.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,20 +10,19 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::say;
-use super::tree::Survey;
+use super::tree::SHORT_BYTES_MAX;
 
 /// What is kept. Times are compared to the nanosecond. With only one `--xattrs`, rsync leaves out the attributes of `--fake-super`.
 const KEEP: [&str; 8] =
     ["--archive", "--hard-links", "--acls", "--xattrs", "--xattrs", "--numeric-ids", "--delete", "--modify-window=-1"];
 /// Other attributes belong to the old file system, such as `btrfs.compression`, and the new one would refuse them.
-const ATTRIBUTES: [&str; 4] =
-    ["--filter=+x user.*", "--filter=+x trusted.*", "--filter=+x security.*", "--filter=-x *"];
+pub const ATTRIBUTE_PREFIXES: [&str; 3] = ["user.", "trusted.", "security."];
 /// Only changed blocks of a file are written.
 const IN_PLACE: [&str; 3] = ["--sparse", "--inplace", "--no-whole-file"];
 /// The exit code for files that could not be copied. A file that shrinks meanwhile can cause it too.
 const FAILED_FILES: i32 = 23;
 const VANISHED_FILES: i32 = 24;
-const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+pub const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a pass has done.
 pub struct Pass {
@@ -36,14 +35,11 @@ pub struct Pass {
 /// Starts rsync, so that it ends with this process. Both paths are absolute, so it takes neither for an option or a host.
 fn start(options: &[&str], from: &Path, to: &Path) -> anyhow::Result<Child> {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP).args(ATTRIBUTES).args(options).arg("--");
+    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP);
+    command.args(ATTRIBUTE_PREFIXES.map(|prefix| format!("--filter=+x {prefix}*"))).arg("--filter=-x *");
+    command.args(options).arg("--");
     command.arg(from.join("")).arg(to.join("")).env("LC_ALL", "C");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().context("cannot run rsync")
-}
-
-/// Small blocks keep a pass small. Very long files get larger ones, because rsync holds a checksum of each in memory.
-fn block_bytes(longest_bytes: u64) -> u64 {
-    (longest_bytes >> 20).next_power_of_two().clamp(8 << 10, 128 << 10)
 }
 
 /// The number that follows these words in rsync's output.
@@ -51,18 +47,18 @@ fn number_after(text: &str, words: &str) -> Option<u64> {
     text.split_once(words)?.1.split_whitespace().next()?.parse().ok()
 }
 
-/// Makes `to` like `from`. `reads_all`: files whose size and time are unchanged may differ, too.
-pub async fn copy(from: &Path, to: &Path, source: &Survey, reads_all: bool) -> anyhow::Result<Pass> {
-    let block = format!("--block-size={}", block_bytes(source.longest_bytes));
-    let mut options = [&IN_PLACE[..], &[&block, "--info=progress2,stats2", "--no-human-readable"]].concat();
-    options.extend(reads_all.then_some("--checksum"));
+/// Makes `to` like `from`, except for long files.
+pub async fn copy(from: &Path, to: &Path, source_bytes: u64) -> anyhow::Result<Pass> {
+    let short = format!("--max-size={SHORT_BYTES_MAX}");
+    let options =
+        [&IN_PLACE[..], &[&short, "--block-size=8192", "--info=progress2,stats2", "--no-human-readable"]].concat();
     let mut child = start(&options, from, to)?;
     let mut reports = BufReader::new(child.stdout.take().context("rsync has no output")?).split(b'\r');
     let (mut last, mut shown) = (String::new(), Instant::now());
     while let Some(report) = reports.next_segment().await? {
         last = String::from_utf8_lossy(&report).into_owned();
         if let Some(bytes) = number_after(&last, "").filter(|_| shown.elapsed() >= PROGRESS_PERIOD) {
-            say(&format!("  {} read; the source holds {}", size(bytes), size(source.bytes)))?;
+            say(&format!("  {} read; the source holds {}", size(bytes), size(source_bytes)))?;
             shown = Instant::now();
         }
     }
@@ -74,9 +70,9 @@ pub async fn copy(from: &Path, to: &Path, source: &Survey, reads_all: bool) -> a
     Ok(Pass { new_bytes, is_complete: status.success(), has_failed_files: status.code() == Some(FAILED_FILES) })
 }
 
-/// Reads both trees completely, and returns the first difference in rsync's words.
+/// Compares all but the content of the files, and returns the first difference in rsync's words.
 pub async fn difference(from: &Path, to: &Path) -> anyhow::Result<Option<String>> {
-    let mut child = start(&["--checksum", "--dry-run", "--itemize-changes"], from, to)?;
+    let mut child = start(&["--dry-run", "--itemize-changes"], from, to)?;
     let mut lines = BufReader::new(child.stdout.take().context("rsync has no output")?).split(b'\n');
     let (mut first, started) = (None, Instant::now());
     loop {

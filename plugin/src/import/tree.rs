@@ -1,6 +1,6 @@
 //! A survey of a tree of files: its size, its hard links, and a fingerprint that any change alters. No content is read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -13,6 +13,8 @@ const BLOCK_BYTES: u64 = 4096;
 /// ext4 has one inode for so many bytes.
 const BYTES_PER_INODE: u64 = 16 << 10;
 const GIB: u64 = 1 << 30;
+/// A file above this length is long. Reading the holes of a shorter one costs about as much as opening it.
+pub const SHORT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Default)]
 pub struct Survey {
@@ -20,15 +22,15 @@ pub struct Survey {
     pub entries: u64,
     /// The space that they take: without holes, and a file with several names once.
     pub bytes: u64,
-    /// The length of the longest file.
-    pub longest_bytes: u64,
     pub fingerprint: String,
     /// Each further name of a file, with its first one.
     links: BTreeMap<PathBuf, PathBuf>,
+    /// The first name of each long file.
+    long: BTreeSet<PathBuf>,
 }
 
 /// None for what was deleted while the tree was read.
-fn unless_vanished<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn unless_vanished<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         result => result.map(Some),
@@ -45,41 +47,69 @@ fn entries(folder: &Path) -> io::Result<BTreeMap<PathBuf, Metadata>> {
     Ok(all)
 }
 
+fn unreadable(path: &Path) -> String {
+    format!("cannot read {}", path.display())
+}
+
+/// Calls `found` with the relative path of each entry below the root, always in the same order.
+pub fn visit(root: &Path, mut found: impl FnMut(&Path, &Metadata) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        let whole = root.join(&folder);
+        for (name, about) in entries(&whole).with_context(|| unreadable(&whole))? {
+            let path = folder.join(name);
+            found(&path, &about)?;
+            folders.extend(about.is_dir().then_some(path));
+        }
+    }
+    Ok(())
+}
+
 impl Survey {
     pub async fn of(root: &Path) -> anyhow::Result<Self> {
         let root = root.to_owned();
         tokio::task::spawn_blocking(move || Self::walk(&root)).await?
     }
 
-    fn walk(root: &Path) -> anyhow::Result<Self> {
-        let unreadable = |path: &Path| format!("cannot read {}", path.display());
+    pub fn walk(root: &Path) -> anyhow::Result<Self> {
         let (mut survey, mut hasher, mut first_names) = (Self::default(), blake3::Hasher::new(), BTreeMap::new());
         let top = std::fs::metadata(root).with_context(|| unreadable(root))?;
         // Without its time of change, which moves when the tree is set aside.
         hasher.update(format!("{:?}", (top.mode(), top.uid(), top.gid(), top.mtime(), top.mtime_nsec())).as_bytes());
-        let mut folders = vec![PathBuf::new()];
-        while let Some(folder) = folders.pop() {
-            let whole = root.join(&folder);
-            for (name, about) in entries(&whole).with_context(|| unreadable(&whole))? {
-                let path = folder.join(name);
-                let times = (about.mtime(), about.mtime_nsec(), about.ctime(), about.ctime_nsec());
-                hasher.update(path.as_os_str().as_bytes()).update(format!("\0{}{times:?}", about.len()).as_bytes());
-                survey.entries += 1;
-                if about.is_dir() {
-                    folders.push(path);
-                } else if about.nlink() > 1 {
-                    let first = first_names.entry((about.dev(), about.ino())).or_insert_with(|| path.clone());
-                    if *first != path {
-                        survey.links.insert(path, first.clone());
-                        continue;
-                    }
+        visit(root, |path, about| {
+            let times = (about.mtime(), about.mtime_nsec(), about.ctime(), about.ctime_nsec());
+            hasher.update(path.as_os_str().as_bytes()).update(format!("\0{}{times:?}", about.len()).as_bytes());
+            survey.entries += 1;
+            if !about.is_dir() && about.nlink() > 1 {
+                let first = first_names.entry((about.dev(), about.ino())).or_insert_with(|| path.to_owned());
+                if first != path {
+                    survey.links.insert(path.to_owned(), first.clone());
+                    return Ok(());
                 }
-                survey.bytes += (about.blocks() * 512).next_multiple_of(BLOCK_BYTES);
-                survey.longest_bytes = survey.longest_bytes.max(about.len());
             }
-        }
+            survey.bytes += (about.blocks() * 512).next_multiple_of(BLOCK_BYTES);
+            if about.is_file() && about.len() > SHORT_BYTES_MAX {
+                survey.long.insert(path.to_owned());
+            }
+            Ok(())
+        })?;
         survey.fingerprint = hasher.finalize().to_hex().to_string();
         Ok(survey)
+    }
+
+    /// The first name of each long file.
+    pub fn long_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.long.iter()
+    }
+
+    /// True for any name of a long file.
+    pub fn is_long_file(&self, path: &PathBuf) -> bool {
+        self.long.contains(self.links.get(path).unwrap_or(path))
+    }
+
+    /// Each further name of a long file, with its first one.
+    pub fn links_to_long_files(&self) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
+        self.links.iter().filter(|(_, first)| self.long.contains(*first))
     }
 
     /// The hard links of this copy that its source no longer has. rsync would keep them, and write two files into one.

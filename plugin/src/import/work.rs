@@ -13,7 +13,7 @@ use super::source::{Origin, Source, Storage, kept_name};
 use super::steps::{self, Facts, Fate, Place, ROUNDS_MAX, Refusal, Stage, Step};
 use super::target::{TIMEOUT, Target, temporary_name};
 use super::tree::Survey;
-use super::{Arguments, begin, rsync, say, space};
+use super::{Arguments, begin, content, rsync, say, space};
 use crate::config::Config;
 use crate::core::labels::Owner;
 use crate::core::options::XFS_BYTES_MIN;
@@ -185,8 +185,8 @@ impl<'a> Import<'a> {
         self.find_new_copy().await?.map(drop).context("the plugin serves another system or project than this login")
     }
 
-    /// Copies what differs. Returns the source's directory, and its fingerprint from before the pass.
-    async fn pass(&mut self, reads_all: bool) -> anyhow::Result<(PathBuf, String, rsync::Pass)> {
+    /// Copies what differs. Returns the source's directory, and its survey from before the pass.
+    async fn pass(&mut self) -> anyhow::Result<(PathBuf, Survey, rsync::Pass)> {
         self.note(|record| record.compared = None)?;
         let (from, to) = (self.source.folder(Place::Original).await?, self.target.mount().await?);
         let (source, copy) = (Survey::of(&from).await?, Survey::of(&to).await?);
@@ -204,13 +204,16 @@ impl<'a> Import<'a> {
                 .await
                 .with_context(|| format!("cannot replace {}", link.display()))?;
         }
-        let copied = rsync::copy(&from, &to, &source, reads_all).await;
-        let pass = copied.map_err(|error| explain_failure(error, &to, &name))?;
+        let explain = |error| explain_failure(error, &to, &name);
+        let roots = (from.clone(), to.clone());
+        let long = move || content::copy_long_files(&roots.0, &roots.1, &source, &copy).map(|bytes| (bytes, source));
+        let (long_bytes, source) = tokio::task::spawn_blocking(long).await?.map_err(explain)?;
+        let pass = rsync::copy(&from, &to, source.bytes).await.map_err(explain)?;
         let folder = File::open(&to)?;
         let flushed = tokio::task::spawn_blocking(move || rustix::fs::syncfs(folder)).await?;
         flushed.with_context(|| format!("cannot write to volume '{name}'"))?;
-        say(&format!("  {} copied; the source holds {}", size(pass.new_bytes), size(source.bytes)))?;
-        Ok((from, source.fingerprint, pass))
+        say(&format!("  {} copied; the source holds {}", size(long_bytes + pass.new_bytes), size(source.bytes)))?;
+        Ok((from, source, pass))
     }
 
     /// Finds what the copy cannot hold, before anybody stops a container.
@@ -218,7 +221,7 @@ impl<'a> Import<'a> {
         const TRIES: u32 = 3;
         say("First pass: copying while the containers run.")?;
         for _ in 0..TRIES {
-            if !self.pass(false).await?.2.has_failed_files {
+            if !self.pass().await?.2.has_failed_files {
                 self.has_first_pass = true;
                 return Ok(());
             }
@@ -232,16 +235,24 @@ impl<'a> Import<'a> {
     async fn last_pass(&mut self) -> anyhow::Result<()> {
         say(if self.rounds == 0 { "Last pass: copying what has changed." } else { "Repeating the last pass." })?;
         self.rounds += 1;
-        let (from, fingerprint, pass) = self.pass(self.rounds > 1).await?;
+        let (from, source, pass) = self.pass().await?;
         if !pass.is_complete {
             return say("  Some files could not be copied.");
         }
         say("Comparing all files.")?;
         // So that the comparison reads what is stored, and not this host's cache.
         self.target.unmount().await?;
-        match rsync::difference(&from, &self.target.mount().await?).await? {
+        let to = self.target.mount().await?;
+        let difference = match rsync::difference(&from, &to).await? {
+            Some(difference) => Some(difference),
+            None => {
+                let file = tokio::task::spawn_blocking(move || content::difference(&from, &to, source.bytes)).await??;
+                file.map(|file| file.display().to_string())
+            }
+        };
+        match difference {
             Some(difference) => say(&format!("  The copy differs: {difference}")),
-            None => self.note(|record| record.compared = Some(fingerprint)),
+            None => self.note(|record| record.compared = Some(source.fingerprint)),
         }
     }
 
