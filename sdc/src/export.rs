@@ -118,7 +118,7 @@ impl Export for VolumeExport {
         match (how.keep_allocated, how.fast_only) {
             (false, _) => self.change(self.open.zero(offset, length)).await,
             (true, false) => self.change(self.open.write_zeros(offset, length)).await,
-            // Taking space means writing, which is no faster than the client could do itself.
+            // Keeping space means writing, which is no faster than the client could do itself.
             (true, true) => Err(ExportError::NotSupported),
         }
     }

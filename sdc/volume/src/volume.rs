@@ -96,13 +96,17 @@ impl OpenVolume {
         Ok(data)
     }
 
-    /// The data is durable when this returns.
+    /// The data is durable when this returns. Whole blocks of zeros are trimmed instead, so that they take no space.
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), IoError> {
         let length = data.len() as u64;
         self.check_range(offset, length)?;
         let waited = self.limiter.admit_timed(length, Some(offset..offset + length)).await;
         let timer = self.metrics.write(length).after_limits(waited);
-        self.content.write(offset, data).await?;
+        if is_blocks_of_zeros(offset, &data) {
+            self.content.zero(offset, length).await?;
+        } else {
+            self.content.write(offset, data).await?;
+        }
         timer.done();
         Ok(())
     }
@@ -122,11 +126,23 @@ impl OpenVolume {
         self.content.zero(offset, length).await
     }
 
-    /// Writes zeros as data, so that the range keeps its space.
+    /// Makes a range read as zeros. Its blocks with data keep their space, and its holes stay holes.
     pub async fn write_zeros(&self, offset: u64, length: u64) -> Result<(), IoError> {
         self.admit_change(offset, length).await?;
         for (offset, length) in largest_writes(offset, length) {
-            self.write(offset, ZEROS.slice(..length)).await?;
+            let (mut at, end) = (offset, offset + length as u64);
+            while at < end {
+                // A write may overtake the answer. So the holes are zeroed too.
+                for (length, holds_data) in self.allocation(at, end - at).await? {
+                    if holds_data {
+                        self.limiter.admit(length, Some(at..at + length)).await;
+                        self.content.write(at, ZEROS.slice(..length as usize)).await?;
+                    } else {
+                        self.content.zero(at, length).await?;
+                    }
+                    at += length;
+                }
+            }
         }
         Ok(())
     }
@@ -193,6 +209,14 @@ pub fn policy(record: &VolumeRecord) -> Policy {
         || record.is_replica(Part::Landing)
         || record.labels.get(WHEN_FULL_LABEL).is_some_and(|value| value == WHEN_FULL_FAIL);
     Policy { no_space: if fails { NoSpacePolicy::Fail } else { NoSpacePolicy::Hold }, ..Policy::default() }
+}
+
+/// Ordinary data is told apart by its first bytes.
+fn is_blocks_of_zeros(offset: u64, data: &[u8]) -> bool {
+    const BLOCK_OF_ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
+    data.first() == Some(&0)
+        && offset.is_multiple_of(BLOCK)
+        && data.chunks(BLOCK as usize).all(|block| *block == BLOCK_OF_ZEROS)
 }
 
 /// Cuts a range into the largest writes that a volume takes, whose chunks are then written side by side.

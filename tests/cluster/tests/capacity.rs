@@ -193,3 +193,32 @@ fn a_thick_volume_is_overwritten_in_a_pool_that_thin_volumes_have_filled() {
     })
     .unwrap();
 }
+
+#[test]
+fn zeros_take_no_space_in_holes_and_a_thick_volume_keeps_its_reservation() {
+    with_system(&two_servers(), |system| {
+        let uri = system.nbd("data")?.uri;
+        let data_mib_after = |commands: &[&str]| -> anyhow::Result<u64> {
+            let commands = commands.iter().flat_map(|command| ["-c", command]);
+            shell::run(Command::new("qemu-io").args(["-f", "raw"]).args(commands).arg(&uri))?;
+            let map = shell::run(Command::new("qemu-img").args(["map", "--output=json", "-f", "raw", &uri]))?;
+            let runs: Vec<Value> = serde_json::from_str(&map)?;
+            Ok(runs.iter().filter(|run| run["data"] == true).filter_map(|run| run["length"].as_u64()).sum::<u64>()
+                >> 20)
+        };
+        // `write -z` sends WRITE_ZEROES with NO_HOLE.
+        ensure!(data_mib_after(&["write -P 0 0 16M", "write -P 0 20M 4k", "write -z 16M 16M"])? == 0);
+        ensure!(data_mib_after(&["write -P 7 2M 3M", "write -z 0 32M"])? == 3);
+        check(system, "data", &vec![0; 32 * MIB])?;
+
+        system.scli(&["volume", "set-provisioning", "data", "--provisioning", "thick"])?;
+        ensure!(data_mib_after(&["write -P 7 0 32M", "write -P 0 0 32M"])? == 0);
+        shell::wait_until(
+            "the reservation",
+            TIMEOUT,
+            || Ok(pool_figure(system, "reserved_bytes")? >= 32 * MIB as u64),
+        )?;
+        check(system, "data", &vec![0; 32 * MIB])
+    })
+    .unwrap();
+}

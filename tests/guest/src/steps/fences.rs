@@ -45,7 +45,7 @@ fn reserve_the_pool(system: &System) -> anyhow::Result<Vec<String>> {
 
 /// The device stays, so only its flushes can tell.
 pub fn failed_write(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
-    const WRITE: &str = "dd if=/dev/zero of=/dev/ashlar/failing bs=4k count=1 oflag=direct";
+    const WRITE: &str = "dd if=/dev/urandom of=/dev/ashlar/failing bs=4k count=1 oflag=direct";
     const FLUSH: &str = "dd if=/dev/null of=/dev/ashlar/failing conv=notrunc,fsync";
     world.make_volume("failing", "512MiB")?;
     world.system.scli(&["volume", "label", "failing", "--key", "when-full", "--value", "fail"])?;
@@ -54,7 +54,7 @@ pub fn failed_write(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> 
         "{WRITE} && {FLUSH} && (setsid sleep 999 </dev/ashlar/failing >/dev/null 2>&1 & echo $! >/run/user.pid)"
     ))?;
     let thick = reserve_the_pool(world.system)?;
-    world.run("! dd if=/dev/zero of=/dev/ashlar/failing bs=1M count=512 oflag=direct")?;
+    world.run("! yes | dd of=/dev/ashlar/failing bs=1M count=512 iflag=fullblock oflag=direct")?;
     thick.iter().try_for_each(|name| world.system.scli(&["volume", "remove", name]).map(drop))?;
     world.end_client("KILL")?;
     world.start_client()?;
