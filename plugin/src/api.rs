@@ -23,13 +23,13 @@ use tokio::time::Instant;
 
 use crate::core::known::{Known, KnownVolume};
 use crate::core::labels::{self, MakeState};
-use crate::core::machine::{Answer, Event, LATE};
+use crate::core::machine::{Answer, Event, Reason, Refusal};
 use crate::core::{mounts, names, show};
 use crate::create::{self, NewVolume};
 use crate::tools::{self, DATA};
 use crate::volumes::Volumes;
 use crate::wire::{Caller, Endpoint, Named, Reply};
-use crate::{memory, removal};
+use crate::{memory, ownership, removal};
 
 /// How long a call takes at most that makes or removes a volume. Engines wait 120 and 60 s, and 30 s for a managed plugin that
 /// was enabled since they started.
@@ -141,31 +141,34 @@ impl Api {
             Err(refused) => return refused,
         };
         let event = |token, deadline| Event::Mount { token, id, deadline };
-        match self.volumes.request(&named.name, self.timeout.mount, event).await {
+        match self.volumes.ask(&named.name, self.timeout.mount, event).await {
             Ok(Answer::Mounted { in_data }) => {
                 if let Err(why) = removal::note_use(self.volumes.context(), caller, &named.name).await {
                     // The engine does not unmount what it was refused.
                     if let Reply::Refused(why) = self.unmount(named).await {
                         tracing::warn!(volume = %named.name, %why, "cannot undo a mount");
                     }
-                    return self.refuse_mount(&named.name, why);
+                    return self.refuse_mount(&named.name, Refusal::new(Reason::Late, why));
                 }
                 memory::keep_volume(self.volumes.context(), &named.name).await;
+                if in_data {
+                    ownership::keep(self.volumes.context(), &named.name).await;
+                }
                 Reply::Object(json!({ "Mountpoint": self.given(&named.name, in_data), "Err": "" }))
             }
             Ok(Answer::Done | Answer::Staged(_)) => {
                 Reply::Refused("internal error: unexpected result of a mount request".to_owned())
             }
-            Err(why) => self.refuse_mount(&named.name, why),
+            Err(refusal) => self.refuse_mount(&named.name, refusal),
         }
     }
 
-    fn refuse_mount(&self, name: &str, why: String) -> Reply {
+    fn refuse_mount(&self, name: &str, refusal: Refusal) -> Reply {
         let context = self.volumes.context();
-        if let Some(engine) = context.host.engine().filter(|_| why.contains(LATE)) {
+        if let Some(engine) = context.host.engine().filter(|_| refusal.reason == Reason::Late) {
             context.restarts.failed(engine);
         }
-        self.refuse(name, why)
+        self.refuse(name, refusal.text)
     }
 
     async fn unmount(&self, named: &Named) -> Reply {

@@ -24,6 +24,7 @@ pub mod import;
 pub mod join;
 pub mod listen;
 pub mod memory;
+mod ownership;
 mod podman;
 pub mod prune;
 mod removal;

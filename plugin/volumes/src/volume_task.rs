@@ -302,8 +302,11 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         }
         Step::Mount { device, .. } if device.is_share() => tools::bind_share(device, point).await.map(done),
         Step::Mount { device, spec, filesystem } => {
-            // With CSI, the storage class decides this.
-            let spec = if C::OWNER == Owner::Docker && filesystem.is_some() { spec.with_discard() } else { spec };
+            // With CSI, the storage class and the runtime decide these.
+            let spec = match C::OWNER == Owner::Docker && filesystem.is_some() {
+                true => spec.with_discard().with_default_context(tools::container_context()),
+                false => spec,
+            };
             tools::mount(&device, &spec, filesystem, &point).await.map(done)
         }
         Step::Grow { device, filesystem } => tools::grow(&device, filesystem, &point).await.map(done),

@@ -168,6 +168,8 @@ pub struct Spec {
     pub filesystem: FileSystem,
     /// Further arguments of `mkfs`.
     pub make_arguments: Vec<String>,
+    /// The size up to which the volume grows by itself.
+    pub max_size_bytes: Option<u64>,
     /// Further options of `mount`.
     pub mount_options: String,
     /// Limits of the mapping.
@@ -200,11 +202,24 @@ impl Spec {
     }
 
     /// The same with the mount option by which deleted files free their space, unless the user has decided that.
-    pub fn with_discard(mut self) -> Self {
+    pub fn with_discard(self) -> Self {
         let is_decided = self.mount_options.split(',').any(|option| matches!(option, "discard" | "nodiscard"));
-        if !is_decided && !self.read_only {
-            self.mount_options += if self.mount_options.is_empty() { "discard" } else { ",discard" };
+        if is_decided || self.read_only { self } else { self.with_mount_option("discard") }
+    }
+
+    /// The same with an SELinux context for files that have none, unless the user has chosen one.
+    pub fn with_default_context(self, context: Option<&str>) -> Self {
+        match context.filter(|_| !self.mount_options.contains("context=")) {
+            Some(context) => self.with_mount_option(&format!("defcontext={context}")),
+            None => self,
         }
+    }
+
+    fn with_mount_option(mut self, option: &str) -> Self {
+        if !self.mount_options.is_empty() {
+            self.mount_options.push(',');
+        }
+        self.mount_options += option;
         self
     }
 
@@ -235,6 +250,7 @@ impl Spec {
         Self {
             filesystem: if text("fstype") == "xfs" { FileSystem::Xfs } else { FileSystem::Ext4 },
             make_arguments: text("mkfs-opts").split_whitespace().map(str::to_owned).collect(),
+            max_size_bytes: given("max-size").and_then(|text| mdm_api::verbs::parse_size(text).ok()),
             mount_options: text("mount-opts").to_owned(),
             limits: Limits { iops: number("iops"), bandwidth_bytes_per_s: number("bandwidth") },
             uid: id("uid"),

@@ -4,7 +4,7 @@
 //! deadline regardless.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -23,6 +23,14 @@ use crate::labels::{FileSystem, Spec};
 const MESSAGE_BYTES_MAX: usize = 600;
 /// With blocks of 4 KiB, a smaller ext4 would get no journal.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
+/// The size that an XFS without a maximum is prepared to reach.
+const XFS_EXPECTED_BYTES: u64 = 64 << 30;
+/// How many allocation groups an XFS should have at most when it has grown. Each is read at every mount.
+const XFS_GROUPS_MAX: u64 = 64;
+/// The least and the most that `mkfs.xfs` takes as the size of an allocation group.
+const XFS_GROUP_MIB: std::ops::Range<u64> = 16..1 << 20;
+/// The SELinux context of files that all containers may use.
+const CONTAINER_CONTEXT: &str = "system_u:object_r:container_file_t:s0";
 /// Directory of a container's data in a file system that was made here: so a container sees neither `lost+found` nor a
 /// directory at all when nothing is mounted.
 pub const DATA: &str = "data";
@@ -153,8 +161,31 @@ fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
         FileSystem::Xfs if !is_given("-b") && !is_given("-s") => &["-s", "size=4096"],
         FileSystem::Ext4 | FileSystem::Xfs => &[],
     };
-    let given: Vec<String> = sizes.iter().map(|word| (*word).to_owned()).chain(spec.make_arguments.clone()).collect();
-    make_arguments(spec.filesystem, &given)
+    let mut given: Vec<String> = sizes.iter().map(|word| (*word).to_owned()).collect();
+    let has_geometry = spec.make_arguments.iter().any(|word| word.starts_with("-d") || word.starts_with("-l"));
+    if spec.filesystem == FileSystem::Xfs
+        && !has_geometry
+        && let Some(mib) = xfs_group_mib(size_bytes, spec.max_size_bytes.unwrap_or(XFS_EXPECTED_BYTES))
+    {
+        // The second group may be too short for the log.
+        given.extend(["-d", &format!("agsize={mib}m"), "-l", "agnum=0"].map(str::to_owned));
+    }
+    make_arguments(spec.filesystem, &[given, spec.make_arguments.clone()].concat())
+}
+
+/// XFS keeps the size of its allocation groups when it grows. None if the four groups of `mkfs.xfs` are large enough.
+fn xfs_group_mib(size_bytes: u64, max_size_bytes: u64) -> Option<u64> {
+    // It needs two groups.
+    let most = (size_bytes >> 20).saturating_sub(XFS_GROUP_MIB.start).min(XFS_GROUP_MIB.end - 1);
+    let mib = (max_size_bytes >> 20).div_ceil(XFS_GROUPS_MAX).min(most);
+    (mib > (size_bytes >> 20) / 4).then_some(mib)
+}
+
+/// The context that lets containers use a file, if this host has SELinux with a policy for containers. The kernel checks what is written
+/// to that file.
+pub fn container_context() -> Option<&'static str> {
+    let checked = File::options().write(true).open("/sys/fs/selinux/context");
+    checked.and_then(|mut file| file.write_all(CONTAINER_CONTEXT.as_bytes())).ok().map(|()| CONTAINER_CONTEXT)
 }
 
 /// All arguments of this host's `mkfs`, but for the device.
@@ -177,7 +208,10 @@ pub async fn make(device: &Device, spec: &Spec, staging: &Path, owner: (u32, u32
     make_directory(staging)?;
     unmount_all(staging, UnmountFlags::empty()).await?;
     let point = staging.display().to_string();
-    succeed("mount", &["-t", spec.filesystem.name(), &device.path, &point]).await?;
+    // The directory of the data inherits its SELinux context.
+    let context = container_context().map(|context| format!("-odefcontext={context}"));
+    let arguments = context.as_deref().into_iter().chain(["-t", spec.filesystem.name(), &device.path, &point]);
+    succeed("mount", &Vec::from_iter(arguments)).await?;
     let owner = (spec.uid.unwrap_or(owner.0), spec.gid.unwrap_or(owner.1));
     let furnished = furnish(staging, owner, spec.mode).await;
     unmount_all(staging, UnmountFlags::empty()).await?;
@@ -380,9 +414,46 @@ mod tests {
         assert_eq!(made(FileSystem::Ext4, "", 8 << 20), "-q -F -b 4096 -E nodiscard");
         assert_eq!(made(FileSystem::Ext4, "", 7 << 20), "-q -F -E nodiscard");
         assert_eq!(made(FileSystem::Ext4, "-b1024", 1 << 30), "-q -F -b1024 -E nodiscard");
-        assert_eq!(made(FileSystem::Xfs, "", 1 << 30), "-q -f -K -s size=4096");
+        assert_eq!(made(FileSystem::Xfs, "", 8 << 30), "-q -f -K -s size=4096");
         for given in ["-s size=512", "-b size=1024", "-d sectsize=512"] {
-            assert_eq!(made(FileSystem::Xfs, given, 1 << 30), format!("-q -f -K {given}"));
+            assert_eq!(made(FileSystem::Xfs, given, 8 << 30), format!("-q -f -K {given}"));
         }
+    }
+
+    #[test]
+    fn an_xfs_that_grows_to_its_maximum_has_few_allocation_groups() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        let groups = |size_mib: u64, max_gib: u64, given: &str| {
+            let labels = [("max-size", format!("{max_gib}GiB")), ("fstype", "xfs".into()), ("mkfs-opts", given.into())];
+            let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
+            let spec = Spec::of(&labels.map(|(key, value)| (format!("docker.{key}"), value)).collect());
+            image.as_file().set_len(size_mib << 20).unwrap();
+            let mut mkfs = std::process::Command::new("mkfs.xfs");
+            let made = mkfs
+                .args(&make_arguments_for(&spec, size_mib << 20)[1..])
+                .arg("-N")
+                .arg(image.path())
+                .output()
+                .unwrap();
+            let said = String::from_utf8_lossy(&made.stdout);
+            let blocks = said.split_once("agsize=").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
+            (max_gib << 18).div_ceil(blocks.unwrap_or_else(|| panic!("{made:?}")))
+        };
+        assert_eq!(groups(320, 20, ""), 68);
+        assert_eq!(groups(320, 20, "-d agcount=4"), 256);
+        for (size_mib, max_gib) in [(300, 1), (300, 5), (301, 17), (1024, 62), (2050, 64), (8192, 500), (4 << 20, 8000)]
+        {
+            assert!(groups(size_mib, max_gib, "") <= XFS_GROUPS_MAX, "{size_mib} MiB to {max_gib} GiB");
+        }
+    }
+
+    #[test]
+    fn files_get_the_context_of_containers_unless_the_user_has_chosen_one() {
+        let options = |given: &str, context| {
+            Spec { mount_options: given.to_owned(), ..Spec::of(&[].into()) }.with_default_context(context).mount_options
+        };
+        assert_eq!(options("noatime", Some("u:r:t:s0")), "noatime,defcontext=u:r:t:s0");
+        assert_eq!(options("context=own", Some("u:r:t:s0")), "context=own");
+        assert_eq!(options("", None), "");
     }
 }

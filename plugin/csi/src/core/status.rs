@@ -48,7 +48,7 @@ pub fn of_refusal(refusal: Refusal) -> Status {
         Reason::NotFound => Code::NotFound,
         Reason::Differs => Code::AlreadyExists,
         Reason::InUse | Reason::Unfit => Code::FailedPrecondition,
-        Reason::Unavailable => Code::Unavailable,
+        Reason::Unavailable | Reason::Late => Code::Unavailable,
     };
     Status::new(code, refusal.text)
 }

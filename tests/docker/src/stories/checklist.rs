@@ -138,6 +138,31 @@ pub fn a_name_belongs_to_one_driver(site: &mut Site) -> anyhow::Result<()> {
     host.docker(&["volume", "rm", "same"]).map(drop)
 }
 
+/// Docker gives an empty volume the owner and the mode of the image's directory. The image has an empty `/tmp`, and files in `/bin`.
+pub fn the_owner_of_a_volume_outlasts_the_copy_from_the_image(site: &mut Site) -> anyhow::Result<()> {
+    let host = first(site)?;
+    for directory in ["/tmp", "/bin"] {
+        host.docker(&[
+            "volume",
+            "create",
+            "-d",
+            "ashlar",
+            "-o",
+            "size=32MiB",
+            "-o",
+            "uid=999",
+            "-o",
+            "mode=0750",
+            "own",
+        ])?;
+        let options = ["--user", "999", "-v", &format!("own:{directory}")];
+        let seen = host.container(&options, &format!("touch {directory}/new && stat -c '%u %a' {directory}"))?;
+        ensure!(seen.trim() == "999 750", "{directory}: {seen}");
+        host.docker(&["volume", "rm", "own"])?;
+    }
+    Ok(())
+}
+
 /// Five containers on one volume, the engine killed, all removed: no mount is left, and the volume can be removed.
 pub fn counts_are_recovered(site: &mut Site) -> anyhow::Result<()> {
     let host = site.hosts.first_mut().context("a site has hosts")?;

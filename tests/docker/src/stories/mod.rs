@@ -70,6 +70,10 @@ pub const ALL: &[Story] = &[
     short("every_use_makes_the_calls_that_it_must", checklist::every_use_makes_the_calls_that_it_must),
     short("questions_are_asked_once", checklist::questions_are_asked_once),
     short("a_name_belongs_to_one_driver", checklist::a_name_belongs_to_one_driver),
+    short(
+        "the_owner_of_a_volume_outlasts_the_copy_from_the_image",
+        checklist::the_owner_of_a_volume_outlasts_the_copy_from_the_image,
+    ),
     short("a_killed_plugin_loses_no_count", crash::a_killed_plugin_loses_no_count),
     short("a_killed_engine_leaves_no_mount_for_ever", crash::a_killed_engine_leaves_no_mount_for_ever),
     short("an_engine_is_ended_in_good_order", crash::an_engine_is_ended_in_good_order),

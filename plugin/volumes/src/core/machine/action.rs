@@ -169,6 +169,8 @@ pub enum Reason {
     Unfit,
     /// It was not done in time, or an opposite request came between. Asking again may succeed.
     Unavailable,
+    /// A mount was not done in time. Its container is started again once the system answers.
+    Late,
 }
 
 /// What a step does, for people.

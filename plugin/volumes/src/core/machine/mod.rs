@@ -48,7 +48,7 @@ use journal::Progress;
 use staging::Staging;
 use users::Watch;
 
-/// Error text for a mount request that timed out. The volume may still be mounted later.
+/// Error text for a mount request that timed out. Docker keeps only the text of a failure, so [`Reason::Late`] is found by it there.
 pub const LATE: &str = "could not be mounted in time";
 
 /// First pause after a step failed; doubled for each further failure.
@@ -310,6 +310,7 @@ impl Machine {
         for token in late {
             let Some(waiter) = self.waiters.remove(&token) else { continue };
             let trouble = if self.trouble.is_empty() { self.under_way() } else { self.trouble.clone() };
+            let reason = if matches!(waiter.wants, Wants::Mounted(_)) { Reason::Late } else { Reason::Unavailable };
             let answer = match waiter.wants {
                 // The id is gone; the rest goes on by itself, and nobody has to ask for it again.
                 Wants::Unmounted | Wants::Released => Ok(Answer::Done),
@@ -322,7 +323,7 @@ impl Machine {
                     Err(format!("volume '{}' {LATE}: {trouble}", self.record.name))
                 }
             };
-            let answer = answer.map_err(|text| Refusal::new(Reason::Unavailable, text));
+            let answer = answer.map_err(|text| Refusal::new(reason, text));
             out.push(Action::Answer { token, answer });
         }
     }

@@ -557,6 +557,7 @@ fn a_step_that_hangs_keeps_nobody_waiting_beyond_his_deadline() {
     world.event(Event::Tick);
     let refused = world.answers[&1].clone().unwrap_err();
     assert!(refused.contains("create an ext4 file system"), "{refused}");
+    assert_eq!(world.reasons[&1], Reason::Late);
     world.run_until_idle(2);
     assert!(world.is_clean(), "what ended late is undone");
     world.mount(2, "a");

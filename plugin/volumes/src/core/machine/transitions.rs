@@ -120,7 +120,12 @@ impl Machine {
             Conflict::Wait(why) => Next::Wait { pause_ms: CONFLICT_PAUSE_MS, why },
             Conflict::Taken { why, is_heard } if system.spec.is_share => Next::Taken { why, is_heard },
             Conflict::Taken { why, is_heard } => {
-                Next::Taken { why: format!("{why}. Only a volume with access=many serves several hosts"), is_heard }
+                let swarm =
+                    if self.staging.is_none() { ". A Swarm service needs the update order stop-first" } else { "" };
+                Next::Taken {
+                    why: format!("{why}. Only a volume with access=many serves several hosts{swarm}"),
+                    is_heard,
+                }
             }
         })
     }
