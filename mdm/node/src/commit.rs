@@ -101,6 +101,7 @@ impl Node {
     }
 
     pub(crate) fn saved(&mut self, clock: Clock, index: u64, state: Bytes, out: &mut Vec<Action>) {
+        self.remeasuring.saved(clock.now);
         if !self.sources.saved(index, &state) {
             return;
         }
@@ -114,6 +115,7 @@ impl Node {
 
     fn state_changed(&mut self) {
         self.has_applied = true;
+        self.remeasuring.state_changed();
         if let Some(leadership) = &mut self.leadership {
             leadership.state_changed();
         }

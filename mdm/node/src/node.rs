@@ -37,7 +37,7 @@ use crate::proposals::{Proposals, Purpose};
 use crate::recent_io::RecentIos;
 use crate::relay::RelayedReport;
 use crate::rules::Rules;
-use crate::saving::Sources;
+use crate::saving::{Remeasuring, Sources};
 use crate::stalls::{StallReport, Stalls};
 use crate::time::MemberReport;
 use crate::time::Time;
@@ -79,8 +79,7 @@ pub struct Node {
     pub(crate) sources: Sources,
     /// Its size when it was last saved, or taken over.
     pub(crate) saved_bytes: usize,
-    /// When that was last looked at for its own sake.
-    pub(crate) measured_at: Nanos,
+    pub(crate) remeasuring: Remeasuring,
     /// It has known no other leader since it started. If it leads now, all managers were down or without a majority.
     pub(crate) is_first_leader: bool,
     pub(crate) observed: Observed,
@@ -230,7 +229,7 @@ impl Node {
             state: State::default(),
             sources: Sources::default(),
             saved_bytes: 0,
-            measured_at: Nanos(0),
+            remeasuring: Remeasuring::default(),
             is_first_leader: true,
             observed: Observed::of_member(id),
             leader: None,
@@ -344,6 +343,9 @@ impl Node {
         self.drain(clock, out);
         self.report_stall(clock.now, out);
         self.compare_states(clock.now, out);
+        if self.remeasuring.begins(self.saved_bytes, clock.now) {
+            out.push(Action::Save(self.sources.order(self.sources.last_index())));
+        }
         self.keep_time(clock.now, out);
         let clock = self.corrected(clock);
         self.lead(clock, out);

@@ -6,14 +6,12 @@
 use mdm_api::catalogue::CataloguePage;
 use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef, Query, QueryAnswer, TRIED_MAX};
 use mdm_api::control::{PeerRole, Request, Response};
-use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::UserId;
 use mdm_api::invite::TokenOrder;
 use mdm_api::model::UserRole;
 use mdm_core::command::LeaderCommand;
 use mdm_core::file_systems::{self, Reporter};
-use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::{appoint, split};
 use mdm_core::replication::Replicators;
@@ -31,9 +29,6 @@ use crate::listings::ListQuery;
 use crate::node::{Node, Read};
 use crate::proposals::Purpose;
 use crate::session::Who;
-
-/// How long the size of a state that is too large counts, in milliseconds: to measure it takes the better part of a second.
-const MEASURE_PAUSE_MS: u64 = 10_000;
 
 impl Node {
     pub(crate) fn request(&mut self, clock: Clock, key: RequestKey, request: Request, out: &mut Vec<Action>) {
@@ -231,7 +226,6 @@ impl Node {
             Request::CertificateHeld => self.certificate_held(clock, key, peer, out),
             Request::RenewCertificate { csr_pem } => self.renew_certificate(clock, key, peer, csr_pem),
             Request::Admin { request_id, command } => {
-                self.measure_state(clock.now);
                 let circumstances = self.circumstances(clock, key, request_id);
                 match admit::admit(&self.state, self, circumstances, command.clone()) {
                     Ok(command) => {
@@ -424,13 +418,6 @@ impl Node {
             now: clock.now,
             now_s: clock.wall_s,
             common_rules: self.rules.common(&self.state, self.id).0,
-        }
-    }
-
-    /// While the state is over its limit it is measured again, since much may have been removed.
-    fn measure_state(&mut self, now: Nanos) {
-        if self.saved_bytes >= STATE_BYTES_FULL && now.ms_since(self.measured_at) >= MEASURE_PAUSE_MS {
-            (self.saved_bytes, self.measured_at) = (self.state.to_bytes().len(), now);
         }
     }
 

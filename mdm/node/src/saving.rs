@@ -4,8 +4,40 @@
 //! would: from the bytes that were saved last and the entries that were applied since.
 
 use bytes::Bytes;
+use mdm_api::epoch::Nanos;
 use mdm_api::msgpack;
+use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::{LogEntry, State};
+
+const MEASURE_PAUSE_MS: u64 = 10_000;
+
+/// Decides when a state that is over its limit is saved again, because much may have been removed from it.
+#[derive(Default)]
+pub(crate) struct Remeasuring {
+    has_changed: bool,
+    is_under_way: bool,
+    saved_at: Nanos,
+}
+
+impl Remeasuring {
+    pub(crate) fn state_changed(&mut self) {
+        self.has_changed = true;
+    }
+
+    pub(crate) fn saved(&mut self, now: Nanos) {
+        (self.is_under_way, self.saved_at) = (false, now);
+    }
+
+    /// True if the caller has to order a save now.
+    pub(crate) fn begins(&mut self, saved_bytes: usize, now: Nanos) -> bool {
+        let is_rested = !self.is_under_way && now.ms_since(self.saved_at) >= MEASURE_PAUSE_MS;
+        let begins = saved_bytes >= STATE_BYTES_FULL && self.has_changed && is_rested;
+        if begins {
+            (self.has_changed, self.is_under_way) = (false, true);
+        }
+        begins
+    }
+}
 
 /// What the present state is made of.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -86,5 +118,24 @@ impl SaveOrder {
             drop(mdm_core::apply(&mut state, &entry));
         }
         state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_state_is_measured_again_after_a_change_but_never_twice_at_once() {
+        let (mut remeasuring, at) = (Remeasuring::default(), |pauses| Nanos(0).plus_ms(pauses * MEASURE_PAUSE_MS));
+        assert!(!remeasuring.begins(STATE_BYTES_FULL, at(1)));
+        remeasuring.state_changed();
+        assert!(!remeasuring.begins(STATE_BYTES_FULL - 1, at(1)));
+        assert!(remeasuring.begins(STATE_BYTES_FULL, at(1)));
+        remeasuring.state_changed();
+        assert!(!remeasuring.begins(STATE_BYTES_FULL, at(5)));
+        remeasuring.saved(at(5));
+        assert!(!remeasuring.begins(STATE_BYTES_FULL, at(5)));
+        assert!(remeasuring.begins(STATE_BYTES_FULL, at(6)));
     }
 }
