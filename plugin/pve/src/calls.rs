@@ -162,6 +162,9 @@ async fn import(runner: &mut Runner, name: &Name, may_rename: bool) -> anyhow::R
 /// One volume that fails does not hold up the others.
 async fn boot(runner: &mut Runner) -> anyhow::Result<String> {
     let (leftovers, kept) = (runner.reach(goals::leftovers).await?, runner.reach(goals::disks_to_keep).await?);
+    if let Err(error) = runner.publish_client() {
+        warn(&format!("{error:#}"));
+    }
     for volume in leftovers.lines() {
         runner.allow(STEP_TIME);
         if let Err(error) = deactivate(runner, Target::Volume(volume.to_owned())).await {

@@ -201,6 +201,11 @@ impl Runner {
         self.carry_out(step, &view, attempt).await
     }
 
+    /// Tells the other nodes which data client this one has. It may have joined the system again under a new id.
+    pub fn publish_client(&self) -> anyhow::Result<()> {
+        nodes::publish(&self.cluster.node, self.member.sdc)
+    }
+
     async fn carry_out(&self, step: Step, view: &SystemView, attempt: &mut Attempt) -> anyhow::Result<Progress> {
         match step {
             Step::Done(answer) => return Ok(Progress::Reached(answer)),
@@ -225,7 +230,7 @@ impl Runner {
             }
             Step::CheckHost => {
                 lvm::check()?;
-                nodes::publish(&self.cluster.node, self.member.sdc)?;
+                self.publish_client()?;
             }
             Step::Attach(volume) => {
                 let failed = |why: &str| format!("cannot attach volume '{}': {why}", name(view, volume));

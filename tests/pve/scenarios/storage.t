@@ -33,6 +33,11 @@ is_deeply([map { PVE::Tools::file_get_contents("/etc/pve/$_") } qw(storage.cfg p
 is_deeply([glob '/etc/pve/priv/storage/*'], ['/etc/pve/priv/storage/ashlar.pw'], 'refusals leave no password');
 unlike(PVE::Tools::file_get_contents('/etc/pve/storage.cfg'), qr/secret/, 'storage.cfg has no password');
 
+my $password_file = '/etc/pve/priv/storage/ashlar.pw';
+PVE::Tools::file_set_contents($password_file, "\xff\xff\n");
+refused(qr/cannot read \Q$password_file/, pve1 => 'vdisk_list', 'ashlar');
+PVE::Tools::file_set_contents($password_file, "secret-of-pve\n");
+
 # Another cluster has its own project, and has forgotten to choose a prefix.
 my $disk = new_disk(pve1 => 500);
 run(qw(scli project add --name other));
@@ -79,6 +84,9 @@ run(qw(scli volume map other --sdc pve2 --allow-multiple));
 my $restarted = new_disk(pve1 => 503);
 start(pve1 => $restarted);
 write_block(pve1 => $restarted, 0, 'before');
+my $id_file = '/etc/pve/nodes/pve2/ashlar-sdc';
+my $id = PVE::Tools::file_get_contents($id_file);
+PVE::Tools::file_set_contents($id_file, "00000000000000ff\n");
 run(qw(dev kill mdm1));
 open my $boot, q{-|}, qw(on pve2 pvecall ["boot"]) or die "cannot boot: $!\n";
 
@@ -94,6 +102,7 @@ is(read_block(pve1 => $restarted, 0), 'before', 'a guest restarts where it is');
 run(qw(dev start mdm1));
 like(scalar <$boot>, qr/pve\.vm-502-disk-0' stays attached/, 'the boot warns of a disk that is in use');
 ok(close $boot, 'it has waited for the system');
+is(PVE::Tools::file_get_contents($id_file), $id, 'it replaces the id of a former data client');
 is_deeply([map { holders($_) } $disk, $used, $kept], [q{}, 'pve2', 'pve2'], 'it unmaps unused disks, and attaches those to keep');
 ok((grep { $_->{name} eq 'pve2' } @{ scli(qw(volume show other))->{mapped_to} }), 'it leaves other volumes alone');
 close $user;

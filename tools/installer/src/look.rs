@@ -18,6 +18,8 @@ const CLOCK_S: u64 = 120;
 
 /// The programs are linked against this version of the C library.
 const GLIBC_MIN: [u32; 2] = [2, 34];
+/// The first release whose storage plugins have all calls that ours needs.
+const PROXMOX_MIN: [u32; 2] = [8, 4];
 
 /// What a host is like.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +74,7 @@ pub fn look(ssh: &Ssh, node: &Node) -> anyhow::Result<Facts> {
             echo processors $(nproc)
             ! command -v dockerd >/dev/null || echo engine $(dockerd --version)
             command -v pvesm >/dev/null || echo no_proxmox
+            ! command -v pveversion >/dev/null || echo proxmox $(pveversion | cut -d / -f 2)
             [ ! -e /proc/net/if_inet6 ] || echo ipv6
             echo room $(df -Pk /var/lib | awk 'NR == 2 {{ print $4 }}')
             for part in mdm sds sdc sdt scli docker replicator pve; do
@@ -162,6 +165,7 @@ fn facts(node: &Node, said: &str, now_s: u64) -> Facts {
             "no_proxmox" if node.is_proxmox => {
                 facts.problems.push("it has no Proxmox VE: write no in the column Is Proxmox".to_owned());
             }
+            "proxmox" if node.is_proxmox => facts.problems.extend(version::refusal("Proxmox VE", value, PROXMOX_MIN)),
             "trial" => facts.has_trial = true,
             "firewalld" => facts.has_firewalld = true,
             "rotational" => facts.has_hard_disks = true,
@@ -193,6 +197,13 @@ mod tests {
 
     fn node() -> Node {
         crate::plan::read(b"IPs,MDM,SDS,Devices,Docker\n10.0.0.1,yes,yes,/dev/x,yes\n").unwrap().nodes.remove(0)
+    }
+
+    #[test]
+    fn a_node_with_an_old_proxmox_is_refused_only_if_it_gets_the_plugin() {
+        let problems = |is_proxmox, said| facts(&Node { is_proxmox, ..node() }, said, 0).problems;
+        assert!(problems(true, "proxmox 8.3.5")[0].contains("Proxmox VE"));
+        assert!(problems(true, "proxmox 8.4.0").is_empty() && problems(false, "proxmox 7.4-3").is_empty());
     }
 
     #[test]

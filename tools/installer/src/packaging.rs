@@ -97,3 +97,28 @@ fn apt_install(packages: &str) -> String {
     let install = format!("{APT} --no-install-recommends --no-remove install {packages}");
     format!("{install} || {{ timeout 120 {APT} update || true; {install}; }}")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_removed_or_half_installed_package_has_no_version() {
+        let database = tempfile::tempdir().unwrap();
+        let version = |status: &str| {
+            let record =
+                format!("Package: p\nStatus: {status}\nVersion: 1\nArchitecture: all\nMaintainer: m\nDescription: d\n");
+            std::fs::write(database.path().join("status"), record).unwrap();
+            let mut shell = Command::new("sh");
+            shell.args(["-c", Format::Deb.version()]).env("package", "p").env("DPKG_ADMINDIR", database.path());
+            let output = shell.output().unwrap();
+            output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+        };
+        assert_eq!(version("install ok installed").as_deref(), Some("1\n"));
+        for status in ["deinstall ok config-files", "install ok half-configured", "install reinstreq half-installed"] {
+            assert_eq!(version(status), None, "{status}");
+        }
+    }
+}

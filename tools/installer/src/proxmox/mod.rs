@@ -4,6 +4,7 @@ mod blank;
 pub mod cluster;
 mod password;
 mod record;
+mod storage;
 
 use anyhow::Context;
 use serde_json::Value;
@@ -32,9 +33,7 @@ impl Install<'_> {
         for host in self.proxmox_nodes() {
             self.run(host, "hiding the disks of guests from LVM", "ashlar-pve filter-lvm")?;
         }
-        if self.run_silently(node, "looking for the storage", STORAGES)?.trim().is_empty()
-            && !self.restore_storages(node)?
-        {
+        if !self.restore_storages(node)? {
             self.add_storage(node)?;
         }
         self.record_storages(node)?;

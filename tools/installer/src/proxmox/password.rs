@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::storage::{Storage, storages};
 use super::{NEW_PASSWORD, PASSWORDS, PENDING, STORAGE};
 use crate::catalog::is_before;
 use crate::install::{Host, Install};
@@ -13,37 +14,13 @@ use crate::install::{Host, Install};
 const PRIVATE_RELEASE: &str = "0.6.0";
 /// Has the next password, from before the upgrade until the system and all storages have it. So a later run completes the change.
 pub(super) const NEXT: &str = "/etc/pve/priv/ashlar-next-password";
-/// The plugin's default for the user and for the prefix.
-const DEFAULT_NAME: &str = "pve";
-
-/// An Ashlar storage of the cluster.
-#[derive(Debug, PartialEq, Eq)]
-struct Storage<'a> {
-    name: &'a str,
-    user: &'a str,
-    prefix: &'a str,
-}
-
-/// The Ashlar storages in the text of `storage.cfg`.
-fn storages(config: &str) -> Vec<Storage<'_>> {
-    let mut found: Vec<Storage<'_>> = Vec::new();
-    for line in config.lines() {
-        match (Vec::from_iter(line.split_whitespace()).as_slice(), found.last_mut()) {
-            (["ashlar:", name], _) => found.push(Storage { name, user: DEFAULT_NAME, prefix: DEFAULT_NAME }),
-            (["ashlar-user", user], Some(storage)) => storage.user = user,
-            (["ashlar-prefix", prefix], Some(storage)) => storage.prefix = prefix,
-            _ => {}
-        }
-    }
-    found
-}
 
 /// The prefixes of the disks in a user's project that belong to no storage of this cluster. Another cluster may log in as that user,
 /// and a new password would lock it out.
 fn sharing_prefixes<'a>(user: &Value, volumes: &'a [Value], own: &[Storage<'_>]) -> BTreeSet<&'a str> {
     let in_project = volumes.iter().filter(|volume| volume["project"] == user["project"]);
     let prefixes = in_project.filter_map(|volume| volume["labels"]["pve.storage"].as_str());
-    prefixes.filter(|prefix| own.iter().all(|storage| storage.prefix != *prefix)).collect()
+    prefixes.filter(|prefix| own.iter().all(|storage| storage.prefix() != *prefix)).collect()
 }
 
 fn has_old_plugin(host: &Host) -> bool {
@@ -71,9 +48,9 @@ impl Install<'_> {
             return Ok(());
         }
         ensure!(password.bytes().all(|byte| byte.is_ascii_hexdigit()), "{NEXT} is damaged: delete it");
-        let config = self.run_silently(node, "reading the storages", "cat /etc/pve/storage.cfg")?;
+        let config = self.storage_config(node)?;
         let (storages, users) = (storages(&config), self.list("user")?);
-        let name = storages.iter().find(|storage| storage.name == STORAGE).map(|storage| storage.user);
+        let name = storages.iter().find(|storage| storage.name == STORAGE).map(Storage::user);
         let finish = format!("rm -f {PENDING} {NEXT}");
         let Some(user) = name.and_then(|name| users.iter().find(|user| user["name"] == name)) else {
             return self.run_silently(node, "keeping the password", &finish).map(drop);
@@ -92,7 +69,7 @@ impl Install<'_> {
         }
 
         let set = format!("ASHLAR_NEW_PASSWORD={password} scli user set-password {name} >/dev/null");
-        let own = Vec::from_iter(storages.iter().filter(|storage| storage.user == name).map(|storage| storage.name));
+        let own = Vec::from_iter(storages.iter().filter(|storage| storage.user() == name).map(|storage| storage.name));
         let store = format!(
             "umask 077
             for storage in {}; do
@@ -120,12 +97,6 @@ mod tests {
 
     const CONFIG: &str = "dir: local\n\tpath /var/lib/vz\n\nashlar: ashlar\n\tashlar-pool pool1\n\n\
                           ashlar: fast\n\tashlar-prefix ssd\n\tashlar-user other\n\nnfs: nas\n\tserver nas\n";
-
-    #[test]
-    fn a_storage_has_the_defaults_of_the_plugin() {
-        let expected = [("ashlar", "pve", "pve"), ("fast", "other", "ssd")];
-        assert_eq!(storages(CONFIG), expected.map(|(name, user, prefix)| Storage { name, user, prefix }));
-    }
 
     #[test]
     fn only_disks_of_another_cluster_in_the_same_project_keep_the_password() {

@@ -1,31 +1,42 @@
 //! The installer's record of the cluster's storages. A node without the plugin drops them when it changes `storage.cfg`.
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 
+use super::storage::{Storage, storages};
 use super::{PASSWORDS, PENDING, STORAGE};
 use crate::install::{Host, Install};
 
 /// Has their sections of `storage.cfg`, as they were at the end of the last run.
 pub(super) const RECORD: &str = "/etc/pve/priv/ashlar-storages.cfg";
 
-/// Each storage's name, and its options as `pvesm add` takes them.
-fn storages(record: &str) -> Vec<(&str, String)> {
-    let mut found: Vec<(&str, String)> = Vec::new();
-    for line in record.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        // A flag that is set stands alone.
-        match (line.split_once(' ').unwrap_or((line, "1")), found.last_mut()) {
-            (("ashlar:", name), _) => found.push((name, String::new())),
-            ((key, value), Some((_, options))) => {
-                let quoted = |text: &str| text.trim().replace('\'', r"'\''");
-                options.push_str(&format!(" '--{}' '{}'", quoted(key), quoted(value)));
-            }
-            (_, None) => {}
-        }
+/// The recorded storages that the cluster has lost. `pvesm remove` deletes the password too, and so is no loss. But a cluster without any
+/// storage would get a new account, which does not see the old disks.
+fn lost<'a>(
+    recorded: Vec<Storage<'a>>,
+    present: &[Storage<'_>],
+    has_password: impl Fn(&str) -> bool,
+) -> anyhow::Result<Vec<Storage<'a>>> {
+    let missing = recorded.into_iter().filter(|storage| present.iter().all(|other| other.name != storage.name));
+    let (lost, removed): (Vec<_>, Vec<_>) = missing.partition(|storage| has_password(storage.name));
+    if let Some(Storage { name, .. }) = removed.first().filter(|_| present.is_empty() && lost.is_empty()) {
+        bail!(
+            "the storage {name} was removed, but its disks may still exist. To get it back, set a password for its user with \
+             `scli user set-password`, write that to {PASSWORDS}/{name}.pw, and run the installer again. To do without it, \
+             delete its section in {RECORD}"
+        );
     }
-    found
+    Ok(lost)
 }
 
 impl Install<'_> {
+    pub(super) fn storage_config(&self, node: &Host) -> anyhow::Result<String> {
+        self.read_if_present(node, "/etc/pve/storage.cfg")
+    }
+
+    fn read_if_present(&self, node: &Host, path: &str) -> anyhow::Result<String> {
+        self.run_silently(node, &format!("reading {path}"), &format!("[ ! -e {path} ] || cat {path}"))
+    }
+
     pub(super) fn record_storages(&self, node: &Host) -> anyhow::Result<()> {
         let script = format!(
             "awk '/^[^ \\t#]/ {{ is_ours = $1 == \"ashlar:\" }} is_ours' /etc/pve/storage.cfg >{RECORD}.new
@@ -34,35 +45,28 @@ impl Install<'_> {
         self.run_silently(node, "noting the storages", &script).map(drop)
     }
 
-    /// For a cluster without storages: adds those that it had. False if it never had one. A new account would not see the old disks.
+    /// Adds the storages that the cluster has lost. False if it has none and never had one.
     pub(super) fn restore_storages(&self, node: &Host) -> anyhow::Result<bool> {
-        let record =
-            self.run_silently(node, "looking for earlier storages", &format!("[ ! -e {RECORD} ] || cat {RECORD}"))?;
-        let exists = |path: &str| {
-            let said = self.run_silently(node, "looking for a password", &format!("[ ! -s '{path}' ] || echo yes"));
-            said.map(|said| !said.trim().is_empty())
-        };
-        let storages = storages(&record);
-        if storages.is_empty() && exists(&format!("{PASSWORDS}/{STORAGE}.pw"))? && !exists(PENDING)? {
+        let (config, record) = (self.storage_config(node)?, self.read_if_present(node, RECORD)?);
+        let script = format!("for file in {PENDING} {PASSWORDS}/*.pw; do [ ! -s \"$file\" ] || echo \"$file\"; done");
+        let files = self.run_silently(node, "looking for passwords", &script)?;
+        let has_password = |name: &str| files.lines().any(|file| file == format!("{PASSWORDS}/{name}.pw"));
+        let present = storages(&config);
+        let lost = lost(storages(&record), &present, has_password)?;
+        let has_storage = !present.is_empty() || !lost.is_empty();
+        if !has_storage && has_password(STORAGE) && !files.lines().any(|file| file == PENDING) {
             bail!(
                 "the cluster has lost its storage {STORAGE}. Add it again with its former options, such as `pvesm add ashlar \
                  {STORAGE} --ashlar-pool POOL --ashlar-user pve --ashlar-prefix pve --content images,rootdir`. To begin without \
                  its disks, delete {PASSWORDS}/{STORAGE}.pw"
             );
         }
-        for (name, _) in &storages {
-            ensure!(
-                exists(&format!("{PASSWORDS}/{name}.pw"))?,
-                "the storage {name} was removed, but its disks may still exist. To get it back, set a password for its user with \
-                 `scli user set-password`, write that to {PASSWORDS}/{name}.pw, and run the installer again. To do without it, \
-                 delete its section in {RECORD}"
-            );
+        for storage in &lost {
+            let what =
+                format!("adding the lost storage {} again, with the options that it had at the last run", storage.name);
+            self.run(node, &what, &format!("pvesm add ashlar '{}'{}", storage.name, storage.arguments()))?;
         }
-        for (name, options) in &storages {
-            let what = format!("adding the lost storage {name} again, with the options that it had at the last run");
-            self.run(node, &what, &format!("pvesm add ashlar '{name}'{options}"))?;
-        }
-        Ok(!storages.is_empty())
+        Ok(has_storage)
     }
 }
 
@@ -70,11 +74,21 @@ impl Install<'_> {
 mod tests {
     use super::*;
 
+    fn restored(config: &str, passwords: &[&str]) -> anyhow::Result<Vec<&'static str>> {
+        let lost = lost(storages("ashlar: one\nashlar: two\n"), &storages(config), |name| passwords.contains(&name))?;
+        Ok(lost.iter().map(|storage| storage.name).collect())
+    }
+
     #[test]
-    fn a_lost_storage_comes_back_with_all_its_options() {
-        let record = "ashlar: one\n\tashlar-pool Bob's pool\n\tashlar-keep-attached\n\nashlar: two\n\tashlar-key k\n";
-        let one = r" '--ashlar-pool' 'Bob'\''s pool' '--ashlar-keep-attached' '1'";
-        assert_eq!(storages(record), [("one", one.to_owned()), ("two", " '--ashlar-key' 'k'".to_owned())]);
-        assert_eq!(storages(""), []);
+    fn a_run_that_broke_off_between_two_storages_is_completed() {
+        assert_eq!(restored("", &["one", "two"]).unwrap(), ["one", "two"]);
+        assert_eq!(restored("ashlar: one\n", &["one", "two"]).unwrap(), ["two"]);
+    }
+
+    #[test]
+    fn a_removed_storage_stays_away_but_the_last_one_is_not_replaced_by_a_new_account() {
+        assert!(restored("ashlar: one\n", &["one"]).unwrap().is_empty());
+        assert_eq!(restored("", &["one"]).unwrap(), ["one"]);
+        assert!(restored("", &[]).unwrap_err().to_string().contains("one was removed"));
     }
 }
