@@ -77,6 +77,7 @@ KEY
         apt_get update --error-on=any --no-list-cleanup -o Dir::Etc::SourceList=$sources -o Dir::Etc::SourceParts=- ||
             refuse "cannot read or verify the repository; nothing was changed"
         [ $# != 0 ] || return 0
+        set -- "$@" ashlar-archive-keyring
         apt_get update || echo "install.sh: another source of this machine cannot be read; going on" >&2
         if [ "$what" = trial ] && ! command -v dockerd >/dev/null; then
             set -- "$@" docker.io
