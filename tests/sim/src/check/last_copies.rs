@@ -8,6 +8,7 @@ use mdm_api::coding::PositionId;
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::LayerKey;
+use sds_replica::Status;
 
 use super::copies::{Block, Blocks, Copy};
 use crate::clock::{SECOND, Time};
@@ -196,28 +197,27 @@ impl World {
         Ok(())
     }
 
+    fn status_of(&self, pg: PgId, device: DeviceId) -> Option<Status> {
+        let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
+        replicas.find(|(own, at, _)| (*own, *at) == (pg, device)).map(|(.., status)| status)
+    }
+
     /// True if a running copy is complete, and has committed exactly what the primary has.
     fn is_level_with_primary(&self, config: &PgConfig, device: DeviceId) -> bool {
-        let committed = |device: DeviceId| {
-            let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
-            let (.., status) = replicas.find(|(own, at, _)| (*own, *at) == (config.pg, device))?;
-            status.complete.then_some(status.committed)
-        };
+        let committed = |device| self.status_of(config.pg, device).filter(|own| own.complete).map(|own| own.committed);
         committed(device).is_some_and(|own| config.primary.and_then(committed) == Some(own))
     }
 
     /// What a running copy has without the entries that it does not know to be committed. It applies no such entry.
     fn committed_blocks(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
-        let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
-        let (.., status) = replicas.find(|(own, at, _)| (*own, *at) == (pg, device))?;
+        let status = self.status_of(pg, device)?;
         let mut disk = self.slot_of(device)?.disk.duplicate();
         Copy::open_without(&mut disk, |entry| entry.version.seq > status.committed).ok()?.blocks(pg).ok()
     }
 
     /// True if a suspect copy has the block only in an entry that it does not know to be committed.
     fn is_in_doubtful_entry(&self, pg: PgId, device: DeviceId, block: &Block) -> bool {
-        let mut replicas = self.data_nodes().flat_map(|server| server.replicas());
-        replicas.any(|(own, at, status)| (own, at) == (pg, device) && status.suspect)
+        self.status_of(pg, device).is_some_and(|status| status.suspect)
             && self.plain_blocks_on(pg, device).is_some_and(|all| all.good.contains(block))
             && self.committed_blocks(pg, device).is_some_and(|committed| !committed.good.contains(block))
     }

@@ -116,15 +116,17 @@ impl World {
             // A disk with few groups may be distrusted, and be up to date again, between two looks. An event then tells of it.
             let object = format!("device {} of SDS {}", record.name, state.sds()[&record.sds].name);
             let is_told = |event: &Event| event.alert.code == "device_rolled_back" && event.alert.object == object;
-            let is_unknown = matches!(known, Knowledge::Nothing(after)
-                if !state.events(&EventFilter { after, within_s: None }, 0).iter().any(is_told));
+            let is_unknown = || {
+                matches!(known, Knowledge::Nothing(after)
+                if !state.events(&EventFilter { after, within_s: None }, 0).iter().any(is_told))
+            };
             if is_accepted && record.suspect {
                 self.core.marks.hit_if("I62", known != Knowledge::Noticed);
                 self.faults.rollbacks.0.insert(device, Knowledge::Noticed);
             } else if record.suspect && matches!(known, Knowledge::Nothing(_)) {
                 // It may be accepted and catch up before the next look.
                 self.faults.rollbacks.0.insert(device, Knowledge::Refused);
-            } else if is_accepted && is_in_sync && is_unknown {
+            } else if is_accepted && is_in_sync && is_unknown() {
                 let text = format!("I62: {device} was rolled back, and counts as in sync");
                 self.core.watch.fail(self.core.now, text);
             } else if is_accepted {
