@@ -96,6 +96,7 @@ pub fn value(seen: &Seen<'_>, row: &Row, key: &str) -> Html {
         ("used_percent" | "full_percent", Value::Number(percent), _) => {
             html! { span.gauge { (bar(percent.as_u64().unwrap_or_default(), None)) (percent) " %" } }
         }
+        ("at_s", ..) => html! { span.when { (text(key, value)) } },
         ("backups", Value::Number(count), _) if let Some(store) = row.text("name") => {
             html! { a href=(links::list_of("backup", "find", store)) { (count) } }
         }

@@ -134,6 +134,7 @@ pub fn button(verb: &Verb) -> String {
         ("sdt", "remove-ip") => "Remove address",
         ("sdt", "set") => "Change ports",
         ("nvme-host", "set") => "Limit paths",
+        ("nvme-host", "set-ips") => "Change addresses",
         ("project", "set") => "Change quota",
         (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",
