@@ -1,4 +1,4 @@
-//! The answer of `storage-pool estimate --erasure-coding`: whether a scheme would pay, for people and for programs.
+//! The answer of `storage-pool estimate --erasure-coding`: whether a scheme is worth using, for people and for programs.
 
 use mdm_api::assessment::Resource;
 use mdm_api::coding::Scheme;
@@ -185,7 +185,11 @@ impl<'a> Forecast<'a> {
         };
         let reason = match self.verdict() {
             Verdict::Pays => {
-                return format!("{coding} would pay: about {} % more data would fit{than}.", self.more_data_percent());
+                return format!(
+                    "With {}, about {} % more data would fit{than}.",
+                    self.with.scheme,
+                    self.more_data_percent()
+                );
             }
             Verdict::UnequalServers => &format!(
                 "each stripe needs {} servers, so the small ones would fill up first, and {change}",
@@ -202,7 +206,7 @@ impl<'a> Forecast<'a> {
             Verdict::ExcludedVolumes => "most of the space belongs to thick volumes, or to volumes with coding off",
             Verdict::TableFull => "the chunk table would be full before the saved space could be used",
         };
-        format!("{coding} would not pay: {reason}.")
+        format!("{coding} is not worth it: {reason}.")
     }
 
     /// What a person must know beside the figures, in whole sentences.
@@ -262,15 +266,15 @@ impl<'a> Forecast<'a> {
             percent(fill.table),
             percent(was.table)
         );
-        let first = if fill.is_table_first() { "The chunk table" } else { "The space" };
-        let first =
-            format!("{first}. The disks would be {} % full instead of {} %", percent(fill.space), percent(was.space));
+        let limit = if fill.is_table_first() { "would fill up before the disks" } else { "would not limit you" };
+        let (from, to) = (percent(was.space), percent(fill.space));
+        let usage = format!("Disk usage would go from {from} % to {to} %. The chunk tables {limit}");
         [
             ("Space", space),
             ("Not coded", mirrored),
             ("Memory", memory),
             ("Records", table),
-            ("Full first", first),
+            ("Usage", usage),
             ("Risk", self.risk()),
         ]
     }
@@ -336,7 +340,7 @@ mod tests {
     #[test]
     fn dense_data_pays_and_the_answer_says_what_it_cannot_know() {
         let answer = answer(&pool(250));
-        assert_eq!(answer["message"], "Erasure coding with 4+1 would pay: about 60 % more data would fit.");
+        assert_eq!(answer["message"], "With 4+1, about 60 % more data would fit.");
         assert_eq!((&answer["saving_bytes"], &answer["full_first"]), (&json!(150 * GIB), &json!("space")));
         assert!(answer["notes"][0].as_str().unwrap().contains("How much of it stays unchanged is not known"));
     }
@@ -389,12 +393,9 @@ mod tests {
         };
         assert_eq!(
             message(2, 0),
-            "Erasure coding with 2+1 would not pay: about 17 % less data would fit than with the present 4+1."
+            "Erasure coding with 2+1 is not worth it: about 17 % less data would fit than with the present 4+1."
         );
-        assert_eq!(
-            message(0, 2),
-            "Erasure coding with 4+1 would pay: about 20 % more data would fit than with the present 2+1."
-        );
+        assert_eq!(message(0, 2), "With 4+1, about 20 % more data would fit than with the present 2+1.");
     }
 
     #[test]

@@ -206,14 +206,9 @@ fn space(view: &SystemView) -> String {
         |bytes: fn(&StoragePoolView) -> u64| Some(view.storage_pools.iter().map(bytes).sum()).filter(|sum| *sum > 0);
     let reserved = sum(|pool| pool.capacity.reserved_bytes)
         .map(|bytes| format!(" Of that, {} are reserved for thick volumes.", size(bytes)));
-    let saved = sum(|pool| pool.capacity.packed.saved_bytes() / u64::from(pool.pool.copies))
-        .map(|bytes| format!(" Compression has made space for {}.", size(bytes)));
-    let coded = view
-        .storage_pools
-        .iter()
-        .filter_map(|own| Some(view.pool_coding(own.pool.id)?.saved_bytes / u64::from(own.pool.copies)));
-    let coded = Some(coded.sum()).filter(|sum| *sum > 0);
-    let coded = coded.map(|bytes| format!(" Erasure coding has made space for {}.", size(bytes)));
+    let saved = saving(view, "Compression", |pool| pool.capacity.packed.saved_bytes());
+    let coded =
+        saving(view, "Erasure coding", |own| view.pool_coding(own.pool.id).map_or(0, |coding| coding.saved_bytes));
     match all {
         0 => "There are no devices yet.".to_owned(),
         all => {
@@ -232,6 +227,14 @@ fn managers(view: &SystemView) -> String {
         more => format!("{more} can fail"),
     };
     format!("{there} of {all} are running. {more}.")
+}
+
+/// The lists show the space on the disks, and the rest of the line counts data once.
+fn saving(view: &SystemView, method: &str, disk_bytes: impl Fn(&StoragePoolView) -> u64) -> Option<String> {
+    let on_disks: u64 = view.storage_pools.iter().map(&disk_bytes).sum();
+    let data = view.storage_pools.iter().map(|own| disk_bytes(own) / u64::from(own.pool.copies)).sum();
+    (data > 0)
+        .then(|| format!(" {method} saves {} of disk space, enough for {} of new data.", size(on_disks), size(data)))
 }
 
 fn rebuild(view: &SystemView) -> String {
@@ -271,8 +274,10 @@ fn copying(view: &SystemView) -> String {
         sentences.push(format!("About {} are being copied{time}.", left(&running)));
     }
     if !waiting.is_empty() {
-        let what = copying_waits_for(view, &waiting).map_or("to be copied".to_owned(), |what| format!("for {what}"));
-        sentences.push(format!("About {} wait {what}.", left(&waiting)));
+        sentences.push(match copying_waits_for(view, &waiting) {
+            Some(what) => format!("The rebuild of about {} is waiting for {what}.", left(&waiting)),
+            None => format!("About {} are still to be copied.", left(&waiting)),
+        });
     }
     if sentences.is_empty() { "No data is being copied.".to_owned() } else { sentences.join(" ") }
 }

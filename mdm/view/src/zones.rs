@@ -49,7 +49,7 @@ pub(crate) fn rows(view: &SystemView) -> Vec<Row> {
 }
 
 /// `a`, `a and b`, or `a, b and c`.
-fn listed(names: &[&str], last: &str) -> String {
+pub(crate) fn listed(names: &[&str], last: &str) -> String {
     match names.split_last() {
         Some((final_one, others)) if !others.is_empty() => format!("{} {last} {final_one}", others.join(", ")),
         _ => names.concat(),

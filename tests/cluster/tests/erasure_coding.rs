@@ -134,7 +134,7 @@ fn the_estimate_names_the_saving_and_an_excluded_volume_is_mirrored_again() {
         takes(24.0)?;
         let (text, answer) = (system.scli(&estimate)?, json(&estimate)?);
         println!("{text}\n{answer}");
-        ensure!(text.starts_with("Erasure coding with 2+1 would pay") && answer["saving_bytes"] == 8 << 20);
+        ensure!(text.starts_with("With 2+1, about") && answer["saving_bytes"] == 8 << 20);
         ensure!(json(&["volume", "show", "data"])?["coding"] == "on");
         println!("{}", system.scli(&["volume", "set-coding", "data", "--coding", "off"])?);
         ensure!(json(&["volume", "show", "data"])?["coding"] == "off");

@@ -55,7 +55,11 @@ fn make_rooms(system: &System, kept: &Address) -> anyhow::Result<()> {
     client.close()?;
     system.scli(&[&["zone", "set", "near"], &NEAR[..]].concat())?;
     system.scli(&[&["zone", "set", "far"], &FAR[..]].concat())?;
-    for (zone, host, refusal) in [("Far", "sds1", "only in letter case"), ("third", "nobody", "no host 'nobody'")] {
+    for (zone, host, refusal) in [
+        ("Far", "sds1", "only in letter case"),
+        ("third", "nobody", "no host 'nobody'"),
+        ("sds1", "sds3", "name of a host"),
+    ] {
         let said = system.try_scli(&["zone", "set", zone, "sds2", host])?.stderr;
         ensure!(String::from_utf8_lossy(&said).contains(refusal), "a slip has made the zone {zone}");
     }

@@ -142,13 +142,7 @@ async fn choose(session: &Session, view: &SystemView, name: Option<&str>) -> any
         if advice.may {
             return Ok(Ok(failure));
         }
-        // People know servers by their names.
-        let message = advice.message.replace(&failure.object.0, &failure.name);
-        let mut findings = advice.findings;
-        for finding in &mut findings {
-            finding.text = finding.text.replace(&failure.object.0, &failure.name);
-        }
-        refusal.get_or_insert(Advice { message, findings, ..advice });
+        refusal.get_or_insert(advice);
     }
     match (refusal, name) {
         (Some(refusal), _) => Ok(Err(refusal)),

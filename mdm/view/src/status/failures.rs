@@ -6,6 +6,7 @@ use mdm_api::command::{StoragePoolView, SystemView};
 
 use super::NAMED_MAX;
 use crate::rows::size;
+use crate::zones::listed;
 
 pub(super) fn line(view: &SystemView, facts: &Assessment) -> String {
     tolerance(view, facts) + &survived(facts)
@@ -27,9 +28,10 @@ fn tolerance(view: &SystemView, facts: &Assessment) -> String {
 }
 
 fn critical(names: &[String], kind: &str) -> String {
-    let (shown, rest) = names.split_at(names.len().min(NAMED_MAX));
-    let more = if rest.is_empty() { String::new() } else { format!(" The same holds for more {kind}.") };
-    format!("If {} fails, data can become unavailable.{more}", shown.join(" or "))
+    let mut shown = Vec::from_iter(names.iter().take(NAMED_MAX).map(String::as_str));
+    let others = format!("one of some other {kind}");
+    shown.extend((names.len() > NAMED_MAX).then_some(others.as_str()));
+    format!("If {} fails, data can become unavailable.", listed(&shown, "or"))
 }
 
 fn critical_fault_sets(view: &SystemView, facts: &Assessment) -> Option<String> {
@@ -43,7 +45,7 @@ fn survived(facts: &Assessment) -> String {
     let has_coding = facts.pools.iter().any(|pool| pool.coding.is_some());
     match facts.failures_survived().filter(|_| has_coding) {
         None => String::new(),
-        Some(0) => " Some data survives no further failure.".to_owned(),
+        Some(0) => " Some data has no redundancy left.".to_owned(),
         Some(1) => " All data survives 1 failure.".to_owned(),
         Some(count) => format!(" All data survives {count} failures at once."),
     }
@@ -77,17 +79,17 @@ fn any_server(view: &SystemView) -> String {
             parts(pool)
         ),
         _ if pool.pool.extra.zone_copies_max.is_some() => format!(
-            "Any one server can fail. Its copies can then be missing until it is back: in pool {name}, a zone has no spare server."
+            "Any one server can fail. In pool {name}, its copies are rebuilt only if its zone has a spare server."
         ),
         _ if pool.pool.scheme().is_some() => format!(
-            "Any one server can fail. Its shards are then missing until it is back: pool {name} has no spare server for them."
+            "Any one server can fail. Pool {name} has no spare server, so its shards cannot be rebuilt until it returns."
         ),
         // Shards remain for a while after erasure coding is switched off.
         _ if pool.pool.extra.coding.is_some() => format!(
-            "Any one server can fail. Its copies or shards are then missing until it is back: pool {name} has no spare server for them."
+            "Any one server can fail. Pool {name} has no spare server, so its copies or shards cannot be rebuilt until it returns."
         ),
         _ => format!(
-            "Any one server can fail. Its copies are then missing until it is back: pool {name} has only as many working servers as copies."
+            "Any one server can fail. Pool {name} has no spare server, so its copies cannot be rebuilt until it returns."
         ),
     }
 }
@@ -101,9 +103,9 @@ fn any_fault_set(view: &SystemView, facts: &Assessment) -> Option<String> {
             format!(", but pool {} needs {} more to rebuild it", pool.pool.name, size(bytes))
         }
         Some((pool, _)) => format!(
-            ". Its {} are then missing until it is back: pool {} has no spare fault set",
-            parts(pool),
-            pool.pool.name
+            ". Pool {} has no spare fault set, so its {} cannot be rebuilt until it returns",
+            pool.pool.name,
+            parts(pool)
         ),
     };
     let managers = view.cluster.members.iter().filter(|member| facts.unplaced_managers.contains(&member.mdm.id));
@@ -125,12 +127,12 @@ pub fn pool_failures(pool: &StoragePoolView) -> String {
         Some(Healing::NeedsServer) if pool.server_healing.is_some() => {
             "The copies of a failed server are rebuilt only if its fault set has another working server.".to_owned()
         }
-        Some(Healing::NeedsServer) => "The copies of a failed server are missing until it is back.".to_owned(),
+        Some(Healing::NeedsServer) => "The copies of a failed server cannot be rebuilt until it returns.".to_owned(),
     };
     match pool.server_healing.and(pool.healing) {
         None => server,
         Some(Healing::Possible) => server + " The same holds for a whole fault set.",
         Some(Healing::NeedsBytes(bytes)) => format!("{server} {}", needs("whole fault set", bytes)),
-        Some(Healing::NeedsServer) => server + " The copies of a whole fault set are missing until it is back.",
+        Some(Healing::NeedsServer) => server + " The copies of a failed fault set cannot be rebuilt until it returns.",
     }
 }

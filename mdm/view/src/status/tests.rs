@@ -123,7 +123,7 @@ fn reservations_and_compression_are_named_with_the_space() {
     let mut view = view([1024, 0, 0], [true; 3], Vec::new());
     let capacity = &mut view.storage_pools[0].capacity;
     (capacity.reserved_bytes, capacity.packed.bytes, capacity.packed.unpacked_bytes) = (5 << 30, 2 << 30, 8 << 30);
-    let told = "are used. Of that, 5 GiB are reserved for thick volumes. Compression has made space for 3 GiB.";
+    let told = "are used. Of that, 5 GiB are reserved for thick volumes. Compression saves 6 GiB of disk space, enough for 3 GiB of new data.";
     assert!(shown(&status(&view, &[])).contains(told));
 }
 
@@ -144,7 +144,10 @@ fn coded(data_shards: u8, outdated_bytes: u64) -> SystemView {
 #[test]
 fn erasure_coding_is_named_with_the_space_and_the_failures() {
     let text = shown(&status(&coded(4, 0), &[]));
-    assert!(text.contains("are used. Erasure coding has made space for 192 GiB.\n"), "{text}");
+    assert!(
+        text.contains("are used. Erasure coding saves 384 GiB of disk space, enough for 192 GiB of new data.\n"),
+        "{text}"
+    );
     assert!(text.contains("for its copies. All data survives 1 failure.\n"), "{text}");
 }
 
@@ -286,8 +289,8 @@ fn the_whole_screen_is_right_in_twelve_states() {
     shows(&well(|pool| pool.full_in_s = Some(40 * 24 * 3600)), Safety::Safe, &[filling]);
     let no_space = "Any one server can fail, but then pool pool1 has no space for all copies: it needs 1 TiB more.";
     shows(&well(|pool| pool.healing = Some(Healing::NeedsBytes(1 << 40))), Safety::Safe, &[("Failures", no_space)]);
-    let no_server = "Any one server can fail. Its copies are then missing until it is back: \
-                     pool pool1 has only as many working servers as copies.";
+    let no_server =
+        "Any one server can fail. Pool pool1 has no spare server, so its copies cannot be rebuilt until it returns.";
     shows(&well(|pool| pool.healing = Some(Healing::NeedsServer)), Safety::Safe, &[("Failures", no_server)]);
     let paused = ("Rebuild", "No data is being copied. Pool pool1: paused until 2026-03-01 14:05 UTC.");
     shows(&well(|pool| pool.pool.paused_until_s = Some(1_772_373_907)), Safety::Safe, &[paused]);

@@ -25,6 +25,7 @@ pub(super) fn admit(state: &State, leader: &dyn Leader, now: Nanos, mut command:
             if state.find_zone(zone).is_err() => {}
         ZoneCommand::Set { zone, hosts } => {
             check_spelling(state, zone)?;
+            check_name_is_free(state, zone)?;
             *hosts = daemons_of(state, hosts)?;
             if let Ok(changed) = state.with_zone(Some(zone), hosts) {
                 let remedy = "add devices in the smaller zone first, or remove volumes";
@@ -34,7 +35,8 @@ pub(super) fn admit(state: &State, leader: &dyn Leader, now: Nanos, mut command:
         ZoneCommand::Leave { hosts } => *hosts = daemons_of(state, hosts)?,
         ZoneCommand::Prefer { zone: Some(zone) } => check_has_manager(state, zone)?,
         ZoneCommand::Maintain { zone, .. } | ZoneCommand::Rehearse { zone } => leader.check_zone_stop(now, zone)?,
-        ZoneCommand::Prefer { zone: None } | ZoneCommand::Rename { .. } | ZoneCommand::EndMaintenance { .. } => {}
+        ZoneCommand::Rename { name, .. } => check_name_is_free(state, name)?,
+        ZoneCommand::Prefer { zone: None } | ZoneCommand::EndMaintenance { .. } => {}
     }
     Ok(command)
 }
@@ -50,6 +52,15 @@ fn check_spelling(state: &State, name: &str) -> Result<(), CommandError> {
         ),
         None => Ok(()),
     }
+}
+
+/// `scli can stop NAME` must not mean a host to one person and a room to another.
+fn check_name_is_free(state: &State, name: &str) -> Result<(), CommandError> {
+    if state.zones().find(name).is_none() && daemons_on(state, &Hosts::of(state), name).is_ok() {
+        let message = format!("'{name}' is the name of a host or a daemon");
+        return refuse(ErrorCode::WrongState, message, "give the zone's name first, and then its hosts");
+    }
+    Ok(())
 }
 
 /// The ids of all daemons on these hosts, or else the first name that is no host.

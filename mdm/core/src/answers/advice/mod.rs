@@ -52,7 +52,7 @@ pub fn advise(state: &State, view: &LeaderView<'_>, now_s: u64, question: &Quest
         // A host stands for its daemons.
         if parts != before {
             names.retain(|_| parts != own);
-            names.push(text.as_str());
+            names.push(name_for(state, text));
         }
     }
     let asked = Asked::new(&facts, parts, names.join(", "));
@@ -61,6 +61,13 @@ pub fn advise(state: &State, view: &LeaderView<'_>, now_s: u64, question: &Quest
         Plan::Remove => asked.remove(now_s),
         Plan::Lose => asked.lose(),
     })
+}
+
+/// People know servers and zones by their names, even if a program has asked by id.
+fn name_for<'a>(state: &'a State, text: &'a str) -> &'a str {
+    let sds = text.parse().ok().and_then(|id| state.sds().get(&id)).map(|sds| &sds.name);
+    let zone = || text.parse().ok().and_then(|id| state.zones().names.get(&id));
+    sds.or_else(zone).map_or(text, String::as_str)
 }
 
 /// Refuses maintenance and rehearsals for a server that `scli can stop` would refuse. These commands check the state themselves, but
@@ -122,7 +129,6 @@ struct Asked<'a> {
     parts: Parts,
     /// Those of the servers included.
     devices: BTreeSet<DeviceId>,
-    /// As they were typed.
     names: String,
 }
 
@@ -333,7 +339,13 @@ impl<'a> Asked<'a> {
                 && !facts.causes.devices.contains_key(&device)
                 && !facts.state.is_in_maintenance(device)
         };
-        let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id));
+        // After the loss of a zone, the other one may have all copies already, although they are more than its share.
+        let has_all_copies = |own: &PoolFacts<'_>| {
+            let mut groups = self.groups().filter(|record| record.config.pg.pool == own.pool.id);
+            own.pool.extra.zone_copies_max.is_some()
+                && groups.all(|record| self.copies_left(record) >= usize::from(own.pool.copies))
+        };
+        let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id) && !has_all_copies(own));
         let used = used.filter(|own| facts.state.volumes.listed().any(|volume| volume.pool == own.pool.id));
         used.map(|own| (own, fits_mix(facts.state, facts.survey, own.pool, stays)))
             .find(|(own, room)| *room == 0 || own.data_bytes.max(table_bytes(facts.survey, own.pool)) > *room)
@@ -378,13 +390,6 @@ impl<'a> Asked<'a> {
             return Err(CommandError::new(ErrorCode::WrongState, message, self.in_words(vec![link])));
         }
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
-        // After the loss of a zone, the other one may have all copies already, although they are more than its share.
-        let is_complete = |record: &PgRecord| {
-            record.config.pg.pool == own.pool.id && self.copies_left(record) >= usize::from(own.pool.copies)
-        };
-        if own.pool.extra.zone_copies_max.is_some() && self.groups().all(is_complete) {
-            return Ok(());
-        }
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
         let found = others.filter_map(|row| self.facts.causes.outage(row)).chain([own.more_space()]).collect();
         let shards = if self.facts.survey.widest_row(own.pool.id) > 0 { " and shards" } else { "" };

@@ -193,9 +193,13 @@ impl Asked<'_> {
         let shares = state.volumes.shares();
         let used = shares.filter(|(_, share)| self.parts.clients.iter().any(|sdc| share.active_user(*sdc).is_some()));
         let volumes = volumes.filter(|volume| volume.share().is_none()).chain(used.map(|(volume, _)| volume));
-        let names = named(volumes.map(|volume| &volume.name).collect::<BTreeSet<_>>());
-        let text = format!("The volumes {names} are mapped to it: first stop the programs that use them.");
-        (!names.is_empty()).then(|| Finding::new("Clients", text))
+        let names = volumes.map(|volume| &volume.name).collect::<BTreeSet<_>>();
+        let text = match names.len() {
+            0 => return None,
+            1 => format!("Volume {} is in use there: first stop the programs that use it.", named(names)),
+            _ => format!("The volumes {} are in use there: first stop the programs that use them.", named(names)),
+        };
+        Some(Finding::new("Clients", text))
     }
 
     /// Servers that could be stopped at the same time, added one by one for as long as all volumes stay available.

@@ -72,7 +72,7 @@ impl State {
             );
         }
         if units < needs(&scheme) {
-            let has = format!("Storage pool '{name}' has devices in only {units} fault sets or SDSs");
+            let has = format!("Storage pool '{name}' has devices in only {units} servers or fault sets");
             let or_narrower = if scheme.data() > 2 { ", or use a narrower scheme" } else { "" };
             let (message, remedy) = if units < scheme.width() {
                 (

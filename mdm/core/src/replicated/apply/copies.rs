@@ -70,7 +70,7 @@ impl State {
             return refuse(
                 ErrorCode::TooFewFaultUnits,
                 format!(
-                    "Storage pool '{name}' has devices in only {} fault sets or SDSs, too few for {copies} copies",
+                    "{copies} copies need {copies} servers or fault sets, but storage pool '{name}' has devices in only {}",
                     units.len()
                 ),
                 "add devices on more servers first",
@@ -85,7 +85,7 @@ impl State {
                 ErrorCode::TooFewFaultUnits,
                 format!(
                     "With {copies} copies, storage pool '{name}' would have the scheme {data}+{parity}, but it has devices in only \
-                     {units} fault sets or SDSs"
+                     {units} servers or fault sets"
                 ),
                 format!("add devices on more servers first, or {change}"),
             );

@@ -398,7 +398,7 @@ impl State {
             return refuse(
                 ErrorCode::TooFewFaultUnits,
                 format!(
-                    "Without {what}, storage pool '{}' has devices in only {} fault sets or SDSs, but keeps {} copies",
+                    "Without {what}, storage pool '{}' has devices in only {} servers or fault sets, but keeps {} copies",
                     pool.name,
                     units.len(),
                     pool.copies

@@ -83,7 +83,7 @@ impl State {
         }
         if units < copies {
             let message =
-                format!("Storage pool '{name}' would have only {units} fault sets or SDSs for its {copies} copies");
+                format!("Storage pool '{name}' would have only {units} servers or fault sets for its {copies} copies");
             return refuse(ErrorCode::TooFewFaultUnits, message, "add devices on another server first");
         }
         self.check_units_for_rows(pool, units, "After this change")?;

@@ -175,11 +175,11 @@ impl State {
             CommandError::new(
                 ErrorCode::TooFewFaultUnits,
                 format!(
-                    "Storage pool '{}' needs devices in {copies} different fault sets or SDSs, but only {units} have connected devices",
+                    "Storage pool '{}' needs devices in {copies} different servers or fault sets, but only {units} have connected devices",
                     record.name
                 ),
                 format!(
-                    "add devices in {} more fault sets or SDSs with `scli device add`, and start their SDSs{fewer}",
+                    "add devices in {} more servers or fault sets with `scli device add`, and start those servers{fewer}",
                     copies - units
                 ),
             )

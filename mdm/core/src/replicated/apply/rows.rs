@@ -227,7 +227,7 @@ impl State {
         refuse(
             ErrorCode::TooFewFaultUnits,
             format!(
-                "{what}, storage pool '{name}' has devices in only {units} fault sets or SDSs, but its erasure coding needs {width}"
+                "{what}, storage pool '{name}' has devices in only {units} servers or fault sets, but its erasure coding needs {width}"
             ),
             format!("add a device on another server first, or {change} and wait until the data has moved"),
         )

@@ -152,8 +152,8 @@ impl State {
         if size_bytes < before {
             return refuse(
                 ErrorCode::SizeCanOnlyGrow,
-                "Volume capacity can only be increased",
-                format!("its size is {before} bytes; to shrink it, copy the data to a smaller volume"),
+                format!("A volume cannot shrink. Its size is {}", mdm_api::text::size(before)),
+                "copy the data to a smaller volume instead",
             );
         }
         if size_bytes > before {
@@ -269,18 +269,16 @@ impl State {
     ) -> Result<(), CommandError> {
         let Some(record) = self.pools.get(&pool) else { return Ok(()) };
         let usable = raw_capacity(self, record);
-        let mib = |bytes: u64| bytes >> 20;
         if let Some(&size_bytes) = sizes.iter().find(|size_bytes| **size_bytes > usable) {
             return refuse(
                 ErrorCode::VolumeTooLarge,
                 format!(
-                    "A volume of {} MiB is larger than storage pool '{}', which can hold {} MiB with {} copies",
-                    mib(size_bytes),
+                    "A volume of {} MiB is larger than storage pool '{}' can hold with {} copies",
+                    size_bytes >> 20,
                     record.name,
-                    mib(usable),
                     record.copies
                 ),
-                "choose a smaller size, or add devices first",
+                "choose a size up to its DATA CAPACITY in `scli storage-pool list`, or add devices first",
             );
         }
         let is_copy = |volume: &Volume| volume.is_copy(|id| self.volumes.get(&id));
