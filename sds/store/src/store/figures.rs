@@ -292,6 +292,7 @@ impl Store {
             table.is_checkpointing(),
             self.space(),
         ) + &log.describe_tail()
+            + &table.describe_repairs(log.journal().tail_candidate().lsn)
             + &self.removals.describe(&self.state)
     }
 

@@ -4,7 +4,7 @@ use mdm_api::epoch::Seq;
 use mdm_api::mutants;
 use mdm_api::mutants::Mutant;
 
-use crate::layer::Repair;
+use crate::layer::{Layer, Repair};
 use crate::table::ChunkTable;
 
 impl ChunkTable {
@@ -42,6 +42,15 @@ impl ChunkTable {
         self.retain_repairs(slot, |table, repair| {
             repair.over.is_some() || table.is_repair_due(slot, repair.block, repair.checksum)
         })
+    }
+
+    /// The repairs that hold the frame at `lsn`, for diagnosing a stall.
+    pub(crate) fn describe_repairs(&self, lsn: u64) -> String {
+        let all = self.layers.iter().flat_map(|layer| layer.repairs().iter().map(move |repair| (layer, repair)));
+        let describe = |(layer, repair): (&Layer, &Repair)| {
+            format!(" repair of block {} of {:?} in {}, over {:?}", repair.block, layer.key, layer.pg(), repair.over)
+        };
+        all.filter(|(_, repair)| repair.lsn == lsn).map(describe).collect()
     }
 
     /// Checksums are lost: what was not compared with them may be old, and is fetched again.

@@ -208,3 +208,29 @@ fn a_committed_write_whose_data_is_bad_before_it_goes_home_is_repaired_too() {
         assert_eq!(read(&mut machine), [], "{count}, after a restart");
     }
 }
+
+/// The removal pauses until the units that it has freed leave their quarantine, and that needs the journal's tail to move.
+#[test]
+fn a_repair_that_was_not_applied_does_not_hold_up_the_removal_of_its_group() {
+    const CHUNKS: u64 = 14;
+    let mut machine = Machine::fresh_with(64 << 20, 8 << 20, Options { dirty_pages_max: 4, ..options() });
+    for seq in 1..=CHUNKS {
+        let entries = vec![write(pg(0), 1, seq, layer(1, seq, 0), 0, &Vec::from_iter(seq * 256..(seq + 1) * 256))];
+        machine.call(Request::Append { entries }).unwrap();
+        machine.request(Request::Commit { pg: pg(0), through: Seq(seq) });
+        machine.call(Request::SaveState { pg: pg(0), through: Seq(seq), state: Bytes::new() }).unwrap();
+        machine.call(Request::Checkpoint).unwrap();
+    }
+    append(&mut machine, CHUNKS + 1, 0, 0, 1);
+    let (value, last) = (CHUNKS * 256, layer(1, CHUNKS, 0));
+    machine.disk.pages_with(&fill(value)).into_iter().for_each(|page| machine.disk.rot(page));
+    let good = data(&[value]);
+    machine.call(Request::Repair { layer: last, block: 0, checksum: crc32c(&good), data: good }).unwrap();
+
+    machine.request(Request::ForgetPg { pg: pg(0) });
+    for _ in 0..300 {
+        machine.run_disk();
+        machine.tick(1000);
+    }
+    assert_eq!(machine.store.removal_backlog(), 0, "{}", machine.store.describe());
+}

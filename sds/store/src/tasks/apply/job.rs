@@ -136,8 +136,13 @@ impl ApplyQueue {
             return;
         }
         let pg_id = layer.pg();
-        let Some(pg) = state.log.groups().get(&pg_id).filter(|pg| !pg.forgetting) else { return };
         let mut slot = layer.slot;
+        let Some(pg) = state.log.groups().get(&pg_id).filter(|pg| !pg.forgetting) else {
+            // Its repairs would hold up the journal's tail, for which its removal may have to wait.
+            let void = state.table.retain_repairs(slot, |_, _| false);
+            state.log.end_repairs(void);
+            return state.drop_if_unused(key);
+        };
         if !pg.drops.is_empty() || !state.table.layers().is_record(slot) {
             state.drop_before_change(pg_id, key, pg.queued_through);
             let has_record = state.table.has_record(key);
