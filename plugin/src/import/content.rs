@@ -12,7 +12,7 @@ use mdm_api::text::size;
 use rustix::fs::{FallocateFlags, Mode, OFlags, ResolveFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
-use super::rsync::{ATTRIBUTE_PREFIXES, PROGRESS_PERIOD};
+use super::rsync::{ATTRIBUTE_PREFIXES, PROGRESS_PERIOD, XFS_PREFIX};
 use super::say;
 use super::tree::{Survey, unless_vanished, visit};
 
@@ -173,7 +173,8 @@ fn attribute_names(file: &File) -> io::Result<Vec<Vec<u8>>> {
         listed => listed?,
     };
     let is_kept = |name: &&[u8]| {
-        *name == ACL.as_bytes() || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+        let has = |prefix: &str| name.starts_with(prefix.as_bytes());
+        has(ACL) || ATTRIBUTE_PREFIXES.into_iter().any(has) && !has(XFS_PREFIX)
     };
     Ok(list[..length].split(|byte| *byte == 0).filter(is_kept).map(<[u8]>::to_vec).collect())
 }

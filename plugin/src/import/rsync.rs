@@ -17,8 +17,8 @@ const KEEP: [&str; 8] =
     ["--archive", "--hard-links", "--acls", "--xattrs", "--xattrs", "--numeric-ids", "--delete", "--modify-window=-1"];
 /// Other attributes belong to the old file system, such as `btrfs.compression`, and the new one would refuse them.
 pub const ATTRIBUTE_PREFIXES: [&str; 3] = ["user.", "trusted.", "security."];
-/// Only changed blocks of a file are written.
-const IN_PLACE: [&str; 3] = ["--sparse", "--inplace", "--no-whole-file"];
+/// XFS shows each ACL a second time under such a name.
+pub const XFS_PREFIX: &str = "trusted.SGI_";
 /// The exit code for files that could not be copied. A file that shrinks meanwhile can cause it too.
 const FAILED_FILES: i32 = 23;
 const VANISHED_FILES: i32 = 24;
@@ -35,7 +35,7 @@ pub struct Pass {
 /// Starts rsync, so that it ends with this process. Both paths are absolute, so it takes neither for an option or a host.
 fn start(options: &[&str], from: &Path, to: &Path) -> anyhow::Result<Child> {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP);
+    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP).arg(format!("--filter=-x {XFS_PREFIX}*"));
     command.args(ATTRIBUTE_PREFIXES.map(|prefix| format!("--filter=+x {prefix}*"))).arg("--filter=-x *");
     command.args(options).arg("--");
     command.arg(from.join("")).arg(to.join("")).env("LC_ALL", "C");
@@ -50,8 +50,7 @@ fn number_after(text: &str, words: &str) -> Option<u64> {
 /// Makes `to` like `from`, except for long files.
 pub async fn copy(from: &Path, to: &Path, source_bytes: u64) -> anyhow::Result<Pass> {
     let short = format!("--max-size={SHORT_BYTES_MAX}");
-    let options =
-        [&IN_PLACE[..], &[&short, "--block-size=8192", "--info=progress2,stats2", "--no-human-readable"]].concat();
+    let options = ["--sparse", &short, "--info=progress2,stats2", "--no-human-readable"];
     let mut child = start(&options, from, to)?;
     let mut reports = BufReader::new(child.stdout.take().context("rsync has no output")?).split(b'\r');
     let (mut last, mut shown) = (String::new(), Instant::now());

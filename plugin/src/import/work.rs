@@ -22,6 +22,8 @@ use crate::tools;
 
 /// How often the engine is asked whether the containers have gone.
 const PAUSE: Duration = Duration::from_millis(500);
+const NEARLY_FULL_PERCENT: u64 = 80;
+const FULL_PERCENT: u64 = 95;
 
 pub struct Import<'a> {
     config: &'a Config,
@@ -209,6 +211,10 @@ impl<'a> Import<'a> {
         let long = move || content::copy_long_files(&roots.0, &roots.1, &source, &copy).map(|bytes| (bytes, source));
         let (long_bytes, source) = tokio::task::spawn_blocking(long).await?.map_err(explain)?;
         let pass = rsync::copy(&from, &to, source.bytes).await.map_err(explain)?;
+        // rsync goes on after a file that it could not create.
+        if pass.has_failed_files && is_fuller_than(&to, FULL_PERCENT) {
+            return Err(explain(anyhow!("some files could not be copied")));
+        }
         let folder = File::open(&to)?;
         let flushed = tokio::task::spawn_blocking(move || rustix::fs::syncfs(folder)).await?;
         flushed.with_context(|| format!("cannot write to volume '{name}'"))?;
@@ -338,11 +344,15 @@ impl<'a> Import<'a> {
 
 /// Adds the remedy if a pass has failed because the new file system is nearly full.
 fn explain_failure(error: anyhow::Error, folder: &Path, volume: &str) -> anyhow::Error {
-    match tools::usage(folder) {
-        Ok(usage) if usage.used_bytes > usage.size_bytes / 10 * 8 => anyhow!(
-            "{error:#}, and volume '{volume}' is nearly full: enlarge it with `scli volume resize {volume} --size SIZE`, and run \
-             this command again"
-        ),
-        _ => error,
+    if !is_fuller_than(folder, NEARLY_FULL_PERCENT) {
+        return error;
     }
+    anyhow!(
+        "{error:#}, and volume '{volume}' is nearly full: enlarge it with `scli volume resize {volume} --size SIZE`, and run \
+         this command again"
+    )
+}
+
+fn is_fuller_than(folder: &Path, percent: u64) -> bool {
+    tools::usage(folder).is_ok_and(|usage| usage.used_bytes > usage.size_bytes / 100 * percent)
 }

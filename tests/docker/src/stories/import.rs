@@ -322,6 +322,25 @@ pub fn a_directory_moves_in_only_when_it_has_stopped_changing(site: &mut Site) -
     clean_up(host, "tree")
 }
 
+/// XFS shows each ACL a second time, as an attribute of its own.
+pub fn acls_move_into_xfs_and_can_change_between_the_passes(site: &mut Site) -> anyhow::Result<()> {
+    let host = first(site)?;
+    host.docker(&["volume", "create", "acls"])?;
+    within(host, "acls", &format!("{FURNISH}\ntruncate -s 2M long; setfacl -m u:66:rw long forged"))?;
+    sleeper(host, "app", &["-v", "acls:/d"])?;
+    refused(host, "acls -o fstype=xfs --no-wait", "docker rm app")?;
+    host.docker(&["rm", "--force", "app"])?;
+    let acls = "getfacl --numeric long holes forged inner inner/new";
+    let wanted =
+        within(host, "acls", &format!("setfacl -b long; truncate -s 2M inner/new; setfacl -b inner/new; {acls}"))?;
+    shell::run(&mut import(host, "acls"))?;
+    sleeper(host, "app", &["-v", "acls:/d"])?;
+    let found = within(host, "acls", acls)?;
+    ensure!(found == wanted, "{found}");
+    host.docker(&["rm", "--force", "app"])?;
+    clean_up(host, "acls acls-before-ashlar")
+}
+
 /// A thick volume takes all of the pool but 256 MiB.
 fn reserve_pool(site: &Site) -> anyhow::Result<()> {
     let free_mib = || -> anyhow::Result<u64> {

@@ -103,6 +103,7 @@ pub const ALL: &[Story] = &[
     pool("import_is_repeated_after_a_kill", import::a_killed_import_is_repeated_and_no_container_gets_an_empty_volume),
     pool("import_lets_nothing_start_half_way", import::no_container_starts_in_the_middle_of_a_switch),
     pool("import_waits_for_every_writer", import::an_import_waits_for_containers_that_reach_its_source_by_any_path),
+    pool("import_keeps_acls_in_xfs", import::acls_move_into_xfs_and_can_change_between_the_passes),
     pool("import_takes_any_driver", import::volumes_of_other_drivers_move_in_and_are_deleted_only_on_request),
     pool("podman_is_checked_and_its_data_moves_in", podman::podman_is_checked_and_its_data_moves_in),
     long("import_takes_a_quiet_directory", import::a_directory_moves_in_only_when_it_has_stopped_changing),
