@@ -96,13 +96,13 @@ impl OpenVolume {
         Ok(data)
     }
 
-    /// The data is durable when this returns. Whole blocks of zeros are trimmed instead, so that they take no space.
+    /// The data is durable when this returns. A write of zeros that covers a block takes no space.
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), IoError> {
         let length = data.len() as u64;
         self.check_range(offset, length)?;
         let waited = self.limiter.admit_timed(length, Some(offset..offset + length)).await;
         let timer = self.metrics.write(length).after_limits(waited);
-        if is_blocks_of_zeros(offset, &data) {
+        if is_zeros(&data) && whole_blocks(offset, length).is_some() {
             self.content.zero(offset, length).await?;
         } else {
             self.content.write(offset, data).await?;
@@ -212,11 +212,8 @@ pub fn policy(record: &VolumeRecord) -> Policy {
 }
 
 /// Ordinary data is told apart by its first bytes.
-fn is_blocks_of_zeros(offset: u64, data: &[u8]) -> bool {
-    const BLOCK_OF_ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
-    data.first() == Some(&0)
-        && offset.is_multiple_of(BLOCK)
-        && data.chunks(BLOCK as usize).all(|block| *block == BLOCK_OF_ZEROS)
+fn is_zeros(data: &[u8]) -> bool {
+    data.first() == Some(&0) && data.chunks(BLOCK as usize).all(|block| *block == ZEROS[..block.len()])
 }
 
 /// Cuts a range into the largest writes that a volume takes, whose chunks are then written side by side.

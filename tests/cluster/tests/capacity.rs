@@ -207,7 +207,10 @@ fn zeros_take_no_space_in_holes_and_a_thick_volume_keeps_its_reservation() {
                 >> 20)
         };
         // `write -z` sends WRITE_ZEROES with NO_HOLE.
-        ensure!(data_mib_after(&["write -P 0 0 16M", "write -P 0 20M 4k", "write -z 16M 16M"])? == 0);
+        ensure!(
+            data_mib_after(&["write -P 0 0 8M", "write -P 0 8389120 4M", "write -P 0 20M 4k", "write -z 16M 16M"])?
+                == 0
+        );
         ensure!(data_mib_after(&["write -P 7 2M 3M", "write -z 0 32M"])? == 3);
         check(system, "data", &vec![0; 32 * MIB])?;
 
