@@ -207,9 +207,9 @@ impl Spec {
         if is_decided || self.read_only { self } else { self.with_mount_option("discard") }
     }
 
-    /// The same with an SELinux context for files that have none, unless the user has chosen one.
+    /// The same with an SELinux context for files that have none.
     pub fn with_default_context(self, context: Option<&str>) -> Self {
-        match context.filter(|_| !self.mount_options.contains("context=")) {
+        match context {
             Some(context) => self.with_mount_option(&format!("defcontext={context}")),
             None => self,
         }

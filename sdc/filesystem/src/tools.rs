@@ -181,11 +181,14 @@ fn xfs_group_mib(size_bytes: u64, max_size_bytes: u64) -> Option<u64> {
     (mib > (size_bytes >> 20) / 4).then_some(mib)
 }
 
-/// The context that lets containers use a file, if this host has SELinux with a policy for containers. The kernel checks what is written
-/// to that file.
+/// The context that lets containers use a file, if this host has SELinux with a policy for containers.
 pub fn container_context() -> Option<&'static str> {
-    let checked = File::options().write(true).open("/sys/fs/selinux/context");
-    checked.and_then(|mut file| file.write_all(CONTAINER_CONTEXT.as_bytes())).ok().map(|()| CONTAINER_CONTEXT)
+    let is_accepted = |context: &str| {
+        let file = File::options().write(true).open("/sys/fs/selinux/context");
+        file.and_then(|mut file| file.write_all(context.as_bytes())).is_ok()
+    };
+    // Until a policy is loaded, the kernel accepts any text here, and no context in a mount.
+    (is_accepted(CONTAINER_CONTEXT) && !is_accepted("no context")).then_some(CONTAINER_CONTEXT)
 }
 
 /// All arguments of this host's `mkfs`, but for the device.
@@ -448,12 +451,11 @@ mod tests {
     }
 
     #[test]
-    fn files_get_the_context_of_containers_unless_the_user_has_chosen_one() {
+    fn files_get_the_context_of_containers_only_under_selinux() {
         let options = |given: &str, context| {
             Spec { mount_options: given.to_owned(), ..Spec::of(&[].into()) }.with_default_context(context).mount_options
         };
         assert_eq!(options("noatime", Some("u:r:t:s0")), "noatime,defcontext=u:r:t:s0");
-        assert_eq!(options("context=own", Some("u:r:t:s0")), "context=own");
         assert_eq!(options("", None), "");
     }
 }
