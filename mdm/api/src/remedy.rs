@@ -92,6 +92,8 @@ pub enum Condition {
     Reported,
     /// A disk that needed repairs has been read completely.
     Scrubbed,
+    /// Removed volumes and snapshots have freed their space.
+    Deleted,
     /// A condition of a later release.
     #[serde(other)]
     Other,

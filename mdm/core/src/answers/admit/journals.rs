@@ -124,7 +124,8 @@ pub(super) fn check_command(
         command
         && let Some(pool) = state.find_pool(storage_pool).ok().filter(|pool| *copies > pool.copies)
     {
-        own(pool).check_change(*copies, ADD_DEVICES, |_| {})?;
+        let wanted = StoragePool { copies: *copies, ..pool.clone() };
+        own(pool).check_change(*copies, ADD_DEVICES, |slots| *slots = state.slots_with(&wanted))?;
     }
     // The copies of a device that does not work are rebuilt elsewhere in any case.
     let mut leaving = devices_removed(state, command, false);

@@ -119,8 +119,8 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     let (data, copies) = (lasting_bytes(state, observed, &survey, &pool), *copies);
     let wanted = StoragePool { copies, ..pool.clone() };
     let data = room::with_copies(&survey, &pool, &wanted, data);
-    let fits = room::fits(state, &wanted, |_| true);
-    let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Use::Write);
+    let slots = Vec::from_iter(state.slots_with(&wanted).into_values());
+    let [fits, capacity] = [Use::Copy, Use::Write].map(|limit| room::holds(&slots, &wanted, limit));
     // With too few servers the command itself is refused.
     if copies <= pool.copies || data <= fits || capacity == 0 {
         return Ok(());

@@ -211,6 +211,9 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             "wait: the SDS puts its device into use automatically".to_owned()
         }
         Remedy::Wait { until: Condition::Rebalanced } => "wait: data moves to the devices that have space".to_owned(),
+        Remedy::Wait { until: Condition::Deleted } => {
+            "wait: the data of removed volumes is still being deleted".to_owned()
+        }
         Remedy::Wait { until: Condition::Measured } => "wait: the system measures it for half a minute".to_owned(),
         Remedy::Wait { until: Condition::Scrubbed } => {
             "wait: a scrub reads the whole disk, and repairs what it finds".to_owned()

@@ -301,8 +301,17 @@ impl<'a> PoolFacts<'a> {
             None if is_enough && self.will_rebalance(facts) => {
                 vec![self.broken_link(facts).unwrap_or(Remedy::Wait { until: Condition::Rebalanced })]
             }
+            None if is_enough && self.is_fullest_deleting(facts) => vec![Remedy::Wait { until: Condition::Deleted }],
             _ => first.into_iter().chain([space]).collect(),
         }
+    }
+
+    /// A slow device may still hold a removed volume that the others have deleted.
+    fn is_fullest_deleting(&self, facts: &Facts<'_>) -> bool {
+        let reports = facts.survey.in_pool(self.pool.id).filter_map(|row| row.report.zip(row.sds));
+        let fullest = reports.min_by_key(|(report, _)| report.free_bytes);
+        let last = fullest.and_then(|(_, sds)| facts.view.observed.heartbeat_record(sds.id));
+        last.is_some_and(|last| last.heartbeat.extra.backlog.removal_layers > 0)
     }
 
     /// No data moves to the servers at the ends of a broken link.

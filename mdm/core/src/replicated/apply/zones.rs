@@ -31,6 +31,13 @@ pub(super) fn limit_for<'a>(
 }
 
 impl State {
+    /// The devices of a pool as placement would see them if it had the copies of `wanted`. Its limit for each zone follows those.
+    pub(crate) fn slots_with(&self, wanted: &StoragePool) -> BTreeMap<DeviceId, Slot> {
+        let limit = limit_for(wanted, self.devices_with_servers());
+        let own = self.devices_with_servers().filter(|(device, _)| device.pool == wanted.id);
+        own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds, limit)?))).collect()
+    }
+
     /// The named zones.
     pub fn zones(&self) -> &Zones {
         self.system.as_ref().map_or(&NO_ZONES, |record| &record.system.zones)

@@ -22,6 +22,23 @@ impl Watch {
 }
 
 #[test]
+fn nobody_is_told_to_buy_disks_while_one_device_still_deletes_a_removed_volume() {
+    let mut watch = Watch::new(3);
+    let devices = watch.live.world.state.devices().clone();
+    let mut remedy = |removal_layers| {
+        watch.hear_after(1000, |heartbeat| {
+            let own = devices.values().filter(|device| device.sds == heartbeat.sds);
+            let used = |id| if devices.keys().next() == Some(&id) { 4 * GIB * 85 / 100 } else { 0 };
+            heartbeat.devices = own.map(|one| device_report(one.id, used(one.id), 4 * GIB - used(one.id))).collect();
+            heartbeat.extra.backlog.removal_layers = removal_layers;
+        });
+        watch.alerts().into_iter().find(|alert| alert.code == "pool_nearly_full").unwrap().remedy
+    };
+    assert!(remedy(0).starts_with("add devices"));
+    assert!(remedy(45).starts_with("wait: the data of removed volumes"));
+}
+
+#[test]
 fn a_backlog_is_shown_at_once_and_is_an_alert_after_six_hours_of_growth() {
     let mut watch = Watch::new(3);
     for hour in 1..=7 {

@@ -72,6 +72,20 @@ fn three_copies_in_two_rooms_are_said_to_stop_with_one_of_them() {
 }
 
 #[test]
+fn more_copies_in_two_rooms_are_refused_if_the_data_would_not_fit() {
+    let (mut watch, _) = rooms();
+    let mut ask = |used_bytes, copies| {
+        watch.report(|report| (report.used_bytes, report.free_bytes) = (used_bytes, 4 * GIB - used_bytes));
+        let command = AdminCommand::SetStoragePool { storage_pool: "pool".into(), copies, min_isr: 0, rebuild: None };
+        crate::answers::admit::by_servers(&watch.live.world.state, &watch.live.observed, command)
+    };
+    for copies in [3, 4] {
+        assert!(ask(GIB, copies).is_ok());
+        assert!(ask(3 * GIB, copies).unwrap_err().message.contains("% full with"));
+    }
+}
+
+#[test]
 fn only_one_room_at_a_time_goes_into_maintenance_or_rehearses_its_failure() {
     let (mut watch, servers) = rooms();
     let maintain = |zone: &str| ZoneCommand::Maintain { zone: zone.into(), for_s: 600 };
