@@ -286,6 +286,12 @@ pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
     if noun == "backup-store" || noun == "backup" && seen.view.extra.backup_stores.is_empty() {
         parts.push(html! { div.stack { (backups::how_to_add_a_store()) } });
     }
+    if noun == "backup" && !rows.is_empty() {
+        parts.push(html! { p.quiet {
+            "On a host that reaches the store, " code { "scli backup verify" } " reads a backup back, " code { "scli backup mount" }
+            " shows its files, and " code { "scli backup remove" } " deletes it."
+        } });
+    }
     if noun == "peer" {
         parts.push(html! { p.quiet { "A peer needs a certificate file, so add and change it with " code { "scli peer" } "." } });
     }

@@ -93,6 +93,11 @@ impl Page {
         listing.remember_columns(cookies)
     }
 
+    /// False if a view without volumes is enough for it.
+    pub fn needs_volumes(&self) -> bool {
+        !matches!(self, Self::List(listing) if !mdm_view::rows::needs_volumes(listing.noun))
+    }
+
     /// What it shows beside the view, as far as the user who got this view may ask for it.
     pub fn queries(&self, view: &SystemView, role: UserRole) -> Vec<Query> {
         let is_whole = view.scope.is_none();

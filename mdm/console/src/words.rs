@@ -238,7 +238,7 @@ pub fn done(verb: &Verb, query: &Typed) -> String {
     match (verb.noun, verb.verb) {
         (_, "maintenance") if with("end") => "Maintenance has ended.".to_owned(),
         (_, "maintenance") => format!("Maintenance has started. The {thing} can be stopped while it lasts."),
-        ("volume", "remove") if with("trash") => "Moved to the trash.".to_owned(),
+        ("volume", "remove") if with("trash") => "Moved to the trash. It stays there unless its pool is nearly full.".to_owned(),
         ("device" | "sds", "remove") if with("force") => format!("The {thing} was removed without moving or erasing its data."),
         ("snapshot", "add") => "The snapshot was taken.".to_owned(),
         ("zone", "set") => "The hosts were put into the zone.".to_owned(),

@@ -25,6 +25,8 @@ use crate::proposals::Purpose;
 const LOOK_MS: u64 = 1000;
 /// With more devices than this, lists show the alerts of the last look, which is up to a second old.
 const FRESH_DEVICES_MAX: usize = 2048;
+/// The same for volumes and snapshots, but only for lists that do not show them.
+const FRESH_VOLUMES_MAX: usize = 2048;
 /// How long something has to be wrong, or over, before it is an event: a restart of a second is none.
 const HELD_MS: u64 = 3000;
 /// A new leader has to watch for so long before it knows of everything that is wrong.
@@ -80,7 +82,7 @@ impl Node {
         if !self.is_look_due(now) {
             return;
         }
-        let is_large = self.is_large();
+        let is_large = self.is_large() || self.state.volumes().len() > FRESH_VOLUMES_MAX;
         let Report { all_alerts: current, summary } = self.with_view(now, |seen| assess(&self.state, seen));
         self.observed.waits.explain(&summary.assessment, now);
         if let Some(leadership) = &mut self.leadership {

@@ -280,7 +280,8 @@ impl Node {
 
     /// The same with only these volumes.
     pub(crate) fn view_with(&self, now: Nanos, volumes: Option<Vec<Volume>>) -> Result<SystemView, CommandError> {
-        let recent = self.leadership.as_ref().and_then(|own| own.alert_watch.recent(now));
+        let leadership = self.leadership.as_ref().filter(|_| volumes.is_none() || self.is_large());
+        let recent = leadership.and_then(|own| own.alert_watch.recent(now));
         let view = self.with_view(now, |seen| view::assessed_view(&self.state, seen, volumes, recent));
         let none = || CommandError::new(ErrorCode::Unavailable, "There is no system yet", "try again in a moment");
         let (io, device_io) = (self.recent_io.all(now), self.recent_io.of_devices(now));

@@ -7,7 +7,7 @@ use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, SET_COOKIE,
 };
 use hyper::header::{REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use mdm_api::command::{Query, SystemView};
+use mdm_api::command::{Query, QueryAnswer, SystemView};
 use mdm_api::control::{Request, Response};
 use mdm_console::{Answers, ManualFile, Page, Seen, Stage, Wanted};
 use mdm_gateway::{Method, Refusal};
@@ -196,7 +196,8 @@ impl Gateway {
 
     /// A page of the system as it is now.
     async fn render(&self, session: &Session, mut page: Page, asked: &Asked) -> Result<Reply, Refusal> {
-        let view = self.view(session).await?;
+        let view =
+            if page.needs_volumes() { self.view(session).await? } else { self.view_without_volumes(session).await? };
         let columns = page.remember_columns(&asked.cookies);
         let mut answers = self.answers(session, &page, &view).await?;
         answers.series = page.chart_in(&view).map(|(object, range)| self.recorder.series(object, range));
@@ -233,6 +234,14 @@ impl Gateway {
     pub(super) async fn view(&self, session: &Session) -> Result<Arc<SystemView>, Refusal> {
         let ask = |request| self.pass_on(session, request, QUERY_TIMEOUT);
         self.led(session, self.cache.fetch(ask)).await
+    }
+
+    async fn view_without_volumes(&self, session: &Session) -> Result<Arc<SystemView>, Refusal> {
+        match self.led(session, self.pass_on(session, Request::Query(Query::WITHOUT_VOLUMES), QUERY_TIMEOUT)).await? {
+            // A leader of 0.5.0 gives the second kind.
+            Response::Query(QueryAnswer::System(view) | QueryAnswer::SystemSince { view, .. }) => Ok(view.into()),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Writes a page. Thousands of volumes take a while.

@@ -34,7 +34,7 @@ impl Verb {
             ("audit" | "user", "list") if !is_limited && role.includes(ADMINISTRATOR) => true,
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
-            ("volume", "where" | "move" | "backup") => false,
+            ("volume", "where" | "backup") => false,
             ("volume" | "snapshot" | "share" | "trash" | "protection" | "status", _)
             | (
                 "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"

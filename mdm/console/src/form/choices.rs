@@ -1,5 +1,8 @@
 //! What a field offers: the objects for which its verb can succeed.
 
+use std::collections::BTreeSet;
+
+use mdm_api::coding::Scheme;
 use mdm_api::command::SystemView;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{SdcKind, Volume};
@@ -45,6 +48,20 @@ pub fn has_use(form: &Form<'_>, argument: &Argument) -> bool {
                 || of(form, argument).is_none_or(|all| !all.is_empty())
         }
     }
+}
+
+/// Those of an argument's words that can be chosen. An estimate also takes a scheme that needs more servers.
+pub fn words(form: &Form<'_>, words: &[&str]) -> Vec<Choice> {
+    let view = form.seen.view;
+    let pool = view.storage_pools.iter().map(|own| &own.pool).find(|pool| Some(pool.id.0) == form.subject());
+    let is_possible = |word: &&&str| {
+        let Some((pool, scheme)) = pool.zip(word.parse::<Scheme>().ok()) else { return true };
+        let devices = view.devices.iter().map(|own| &own.device).filter(|device| device.pool == pool.id);
+        let servers = BTreeSet::from_iter(devices.map(|device| device.sds)).len();
+        let fits_copies = pool.undecided.is_some() || scheme.parity() + 1 == usize::from(pool.copies);
+        pool.scheme() == Some(scheme) || fits_copies && (form.verb.verb == "estimate" || scheme.width() <= servers)
+    };
+    words.iter().filter(is_possible).map(Choice::of).collect()
 }
 
 /// `None` if the value is typed.

@@ -3,7 +3,9 @@
 use maud::{Html, html};
 use mdm_api::ids::VolumeId;
 use mdm_api::limits::NAME_BYTES_MAX;
+use mdm_api::trash::FULL_PERCENT;
 use mdm_api::verbs::{Argument, Kind};
+use mdm_view::space::pool_percent_without;
 
 use super::choices::{self, Choice};
 use super::typed::WAS;
@@ -37,6 +39,7 @@ fn default(form: &Form<'_>, argument: &Argument) -> Option<String> {
                     .filter(|own| own.snapshot_origin().is_none());
                 own.is_some_and(|own| {
                     view.storage_pools.iter().any(|pool| pool.pool.id == own.pool && pool.pool.trash_keep_s() > 0)
+                        && pool_percent_without(view, own).is_none_or(|percent| percent < FULL_PERCENT)
                 })
             };
             form.targets.iter().all(keeps).then(|| "true".to_owned())
@@ -109,11 +112,7 @@ pub fn field(form: &Form<'_>, argument: &Argument, error: Option<&str>, has_focu
     let first = || default(form, argument).filter(|_| !given.was_shown());
     let value = typed.or(present.clone()).or_else(first).unwrap_or_default();
     let mut offered = match argument.kind {
-        Kind::Choice(words) => Some(Vec::from_iter(words.iter().map(|word| Choice {
-            value: (*word).to_owned(),
-            name: (*word).to_owned(),
-            about: String::new(),
-        }))),
+        Kind::Choice(words) => Some(choices::words(form, words)),
         _ => choices::of(form, argument).filter(|all| !argument.repeated || all.len() <= BOXES_MAX),
     };
     if let (Some(all), Some(present), "store") = (&mut offered, &present, name)

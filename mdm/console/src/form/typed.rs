@@ -126,7 +126,13 @@ impl Typed {
 
     /// What was given for an argument. What was left blank or as it was is not given.
     pub(crate) fn given(&self, argument: &Argument) -> Vec<String> {
-        if !argument.required && self.is_unchanged(argument) { Vec::new() } else { self.lines(argument) }
+        match self.lines(argument) {
+            _ if !argument.required && self.is_unchanged(argument) => Vec::new(),
+            lines if lines.is_empty() && self.former(argument).is_some() => {
+                Vec::from_iter(when_emptied(argument).map(str::to_owned))
+            }
+            lines => lines,
+        }
     }
 
     /// The values of a verb's arguments, checked.
@@ -216,7 +222,9 @@ impl Typed {
     fn mistake_in(&self, verb: &Verb, argument: &'static Argument) -> Option<String> {
         let (name, now) = (argument.name, self.lines(argument));
         if now.is_empty() {
-            let had_value = name != "label" && self.former(argument).is_some_and(|was| !was.is_empty());
+            let had_value = name != "label"
+                && when_emptied(argument).is_none()
+                && self.former(argument).is_some_and(|was| !was.is_empty());
             return (argument.required || had_value).then(|| "This needs a value.".to_owned());
         }
         let error = self.values(&Verb { arguments: std::slice::from_ref(argument), ..*verb }).err()?;
@@ -285,6 +293,17 @@ impl Typed {
     }
 }
 
+/// What a setting of a schedule goes back to if the user empties its field.
+fn when_emptied(argument: &Argument) -> Option<&'static str> {
+    match (argument.kind, argument.name) {
+        (Kind::Weekdays, _) => Some("all"),
+        (Kind::TimeZone, _) => Some("UTC"),
+        (Kind::TimeOfDay, _) => Some("00:00"),
+        (_, "keep-daily" | "keep-weekly" | "keep-monthly") => Some("0"),
+        _ => None,
+    }
+}
+
 /// The page from which a verb is reached, below the console's own path.
 pub fn home(verb: &Verb) -> String {
     match verb.noun {
@@ -325,6 +344,16 @@ mod tests {
         let snapshot = verbs::find("snapshot", "add").unwrap();
         assert_eq!(typed(b"volume=a%0D%0Ab%0D%0A&volume=c").values(snapshot).unwrap().texts("volume"), ["a", "b", "c"]);
         assert_eq!(typed(b"name=x").mistake(verb).and_then(|why| why.field), Some("size"));
+    }
+
+    #[test]
+    fn an_emptied_field_of_a_schedule_goes_back_to_its_default() {
+        let verb = verbs::find("policy", "set").unwrap();
+        let sent =
+            typed(b"policy=p&on=&was-on=mon&time-zone=&was-time-zone=Europe/Berlin&keep-daily=&was-keep-daily=7");
+        assert!(sent.mistake(verb).is_none());
+        let values = sent.values(verb).unwrap();
+        assert_eq!(["on", "time-zone", "keep-daily"].map(|name| values.text(name)), ["all", "UTC", "0"]);
     }
 
     #[test]

@@ -80,6 +80,8 @@ impl Site {
         let mut values = Values::default();
         for argument in verb.compatible_arguments().filter(|argument| argument.required || is_full) {
             let value = match (argument.name, argument.kind) {
+                // A project can only change the layout.
+                ("storage-pool", _) if verb.verb == "move" => continue,
                 ("sdc", _) => self.system.sdc.0.to_string(),
                 ("storage-pool", _) => "p".to_owned(),
                 ("key", _) => LOCK_LABEL.to_owned(),
