@@ -215,6 +215,8 @@ impl World {
         let (before, merges) = (self.volume_figures(), self.core.marks.count("merged"));
         // Servers count at different times, so the figures are not exact just after copies have moved.
         let has_moved = members != self.members_of_local_groups();
+        // A figure is the mean of all copies, and a copy that was rebuilt may take less space than one that was written bit by bit.
+        let are_copies_unequal = !self.are_stored(&before);
         lost.iter().for_each(|sds| self.crash(self.core.directory.sds_ids[sds], true));
         self.await_copies(|world| {
             world.state().is_some_and(|state| lost.iter().all(|sds| !state.sds()[sds].connected))
@@ -227,7 +229,9 @@ impl World {
             // An encoding and its end change how many units a sparse layer counts as.
             let is_coded = world.core.marks.count("I57") > 0;
             after == before
-                || (has_merged || is_coded || has_moved) && after.len() == before.len() && world.are_stored(&after)
+                || (has_merged || is_coded || has_moved || are_copies_unequal)
+                    && after.len() == before.len()
+                    && world.are_stored(&after)
         };
         if !self.watch_until(LAG, is_right)? {
             return Err(self.wrong(&format!("S8: the volumes had {before:?}, and have {:?}", self.volume_figures())));
