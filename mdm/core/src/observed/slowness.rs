@@ -295,11 +295,19 @@ fn lossy_servers(state: &State, observed: &Observed, now: Nanos) -> BTreeMap<Sds
             }
         }
     }
-    let confirmed = |(sds, links): (SdsId, BTreeMap<SdsId, u8>)| {
-        let units = BTreeSet::from_iter(links.keys().filter_map(|other| state.sds().get(other)).map(FaultUnit::of));
-        let partners = observed.heartbeat_record(sds)?.heartbeat.leases_with.len();
-        (units.len() >= 2 && 2 * links.len() >= partners)
-            .then_some((sds, Evidence::Loss { percent: *links.values().min()? }))
+    // The share of its partners that these are, in percent, if they are enough to blame it.
+    let blame = |sds: SdsId, others: &[SdsId]| {
+        let units = BTreeSet::from_iter(others.iter().filter_map(|other| state.sds().get(other)).map(FaultUnit::of));
+        let partners = observed.heartbeat_record(sds)?.heartbeat.leases_with.len().max(others.len());
+        (units.len() >= 2 && 2 * others.len() >= partners).then(|| 100 * others.len() / partners)
+    };
+    let share = |(sds, own): (&SdsId, &BTreeMap<SdsId, u8>)| (*sds, blame(*sds, &Vec::from_iter(own.keys().copied())));
+    let shares = BTreeMap::from_iter(links.iter().map(share));
+    let confirmed = |(sds, own): (SdsId, BTreeMap<SdsId, u8>)| {
+        // A server between two bad ones has bad links too. A link is blamed on the end that has fewer good ones.
+        let unexplained = Vec::from_iter(own.keys().copied().filter(|other| shares[other] <= shares[&sds]));
+        blame(sds, &unexplained)?;
+        Some((sds, Evidence::Loss { percent: unexplained.iter().map(|other| own[other]).min()? }))
     };
     links.into_iter().filter_map(confirmed).collect()
 }

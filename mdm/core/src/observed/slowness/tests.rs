@@ -215,3 +215,13 @@ fn a_server_that_loses_packets_in_either_direction_is_evacuated_after_half_a_min
         assert_eq!(pool.stages(), [stage, None, None, None]);
     }
 }
+
+#[test]
+fn servers_between_two_that_lose_packets_are_not_blamed() {
+    let mut pool = Pool::new();
+    pool.lossy_links = vec![(0, 1), (0, 2), (0, 3), (1, 2), (1, 3)];
+    pool.run(3, [idle(); 4]);
+    let devices = pool.world.state.devices().keys();
+    let is_slow = devices.map(|device| pool.observed.slowness.track(*device).unwrap().is_slow_now());
+    assert_eq!(Vec::from_iter(is_slow), [true, true, false, false]);
+}
