@@ -106,7 +106,7 @@ impl Runner {
         let member = member.context("the data client of this node has not joined a system: run `sdc join`")?;
         let password = password_file.unwrap_or_else(|| format!("/etc/pve/priv/storage/{storage_id}.pw").into());
         ensure!(password.exists(), "{} is missing: run `pvesm set {storage_id} --password`", password.display());
-        small_file::read(&password).with_context(|| format!("cannot read {}", password.display()))?;
+        small_file::read_password(&password).with_context(|| format!("cannot read {}", password.display()))?;
         daemon::files::make_private(RUN_DIRECTORY.as_ref())
             .with_context(|| format!("cannot create {RUN_DIRECTORY}"))?;
         let mut system = System::new(&client.ca_pem()?, member.mdms.clone(), user.clone(), password)?;

@@ -92,7 +92,11 @@ pub(crate) fn here(facts: &Facts<'_>, volume: &Volume) -> Option<Step> {
 
 /// Refuses a volume that cannot be released. Otherwise gives the next step that takes it from the other online nodes.
 pub(crate) fn from_online_nodes(facts: &Facts<'_>, volume: &Volume, name: &Name) -> Result<Option<Step>, String> {
-    if let Some(job) = facts.mappings(volume.id).find_map(|mapping| mapping.job) {
+    if let Some((mapping, job)) = facts.mappings(volume.id).find_map(|mapping| Some((mapping, mapping.job?))) {
+        // This very call may have cancelled it.
+        if facts.view.jobs.iter().any(|own| own.id == job && !own.state.is_active()) {
+            return Ok(Some(await_fence(facts, volume, mapping)));
+        }
         return Err(format!("job {job} uses volume '{}': wait for it, see `scli job list`", volume.name));
     }
     let mut step = None;

@@ -288,3 +288,13 @@ fn one_call_removes_a_limited_number_of_snapshots_and_the_next_removes_the_rest(
     assert_eq!([next(&world), next(&world)], [Step::Warn(Sweep::UNFINISHED.to_owned()), Step::Done(String::new())]);
     assert!(matches!(world.ask(Sweep::default()), Ok(Step::Try(AdminCommand::RemoveVolume { .. }))));
 }
+
+#[test]
+fn a_removal_waits_for_the_mapping_of_a_cancelled_job_and_is_refused_for_a_running_one() {
+    let mut world = World::new();
+    world.view.mappings[0].job = Some(JobId(3));
+    world.view.jobs.push(job_of(DISK, JobKind::Move, None));
+    assert_eq!(summary(world.ask(free)), "refuse");
+    world.view.jobs[0].state = JobState::Cancelled;
+    assert_eq!(summary(world.ask(free)), "wait");
+}
