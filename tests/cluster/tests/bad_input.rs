@@ -90,7 +90,7 @@ fn modern(system: &System) {
         (&["volume", "add", "--name", "zero", "--size", "0GiB"], 1, "size"),
         (&["volume", "add", "--name", "large", "--size", "900TiB"], 1, "pool"),
         (&["volume", "add", "--name", "odd", "--size", "much"], 1, "much"),
-        (&["volume", "resize", "demo", "--size", "1MiB"], 1, "increased"),
+        (&["volume", "resize", "demo", "--size", "1MiB"], 1, "cannot shrink"),
         (&["volume", "add", "--name", "a name with blanks", "--size", "1GiB"], 1, "name"),
         (&["storage-pool", "add", "--name", "pool1"], 1, "name"),
         (&["sds", "show", "sds9"], 1, "sds9"),

@@ -184,10 +184,9 @@ fn a_pool_shows_its_scheme_its_progress_and_all_that_it_saves() {
 #[test]
 fn a_pool_without_room_for_its_copies_says_so() {
     let mut view = view([1024, 0, 0], [true; 3], vec![]);
-    for (healing, part) in [
-        (Healing::NeedsBytes(1 << 40), "it needs 1 TiB more"),
-        (Healing::NeedsServer, "only as many working servers as copies"),
-    ] {
+    for (healing, part) in
+        [(Healing::NeedsBytes(1 << 40), "it needs 1 TiB more"), (Healing::NeedsServer, "has no spare server")]
+    {
         view.storage_pools[0].healing = Some(healing);
         assert!(shown(&status(&view, &[])).contains(part));
     }
@@ -209,9 +208,9 @@ fn status_lists_and_the_console_tell_servers_and_fault_sets_apart() {
         (
             possible,
             no_unit,
-            "The other servers have space for its copies. A whole fault set can fail. Its copies are then missing",
+            "The other servers have space for its copies. A whole fault set can fail. Pool pool1 has no spare fault set",
             "servers only: one more fault set needed",
-            "that fails. The copies of a whole fault set are missing",
+            "that fails. The copies of a failed fault set cannot be rebuilt",
         ),
         (no_space, no_unit, "but then pool pool1 has no space", "no: 1 TiB more space needed", "After a server fails"),
         (
@@ -224,7 +223,7 @@ fn status_lists_and_the_console_tell_servers_and_fault_sets_apart() {
     ] {
         (view.storage_pools[0].server_healing, view.storage_pools[0].healing) = (Some(server), Some(set));
         let (text, pool) = (shown(&status(&view, &[])), &view.storage_pools[0]);
-        assert!(text.contains(in_status) && !text.contains("as many working servers"), "{text}");
+        assert!(text.contains(in_status) && !text.contains("has no spare server"), "{text}");
         assert_eq!(crate::rows::can_heal(pool).as_deref(), Some(in_list));
         assert!(pool_failures(pool).contains(in_console), "{}", pool_failures(pool));
     }
