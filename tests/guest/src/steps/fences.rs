@@ -54,7 +54,11 @@ pub fn failed_write(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> 
         "{WRITE} && {FLUSH} && (setsid sleep 999 </dev/ashlar/failing >/dev/null 2>&1 & echo $! >/run/user.pid)"
     ))?;
     let thick = reserve_the_pool(world.system)?;
-    world.run("! yes | dd of=/dev/ashlar/failing bs=1M count=512 iflag=fullblock oflag=direct")?;
+    // Zeros would take no space.
+    world.run(
+        "dd if=/dev/urandom of=/tmp/noise bs=1M count=2 && ! while cat /tmp/noise; do :; done |
+        dd of=/dev/ashlar/failing bs=1M count=512 iflag=fullblock oflag=direct",
+    )?;
     thick.iter().try_for_each(|name| world.system.scli(&["volume", "remove", name]).map(drop))?;
     world.end_client("KILL")?;
     world.start_client()?;
