@@ -28,10 +28,9 @@ fn tolerance(view: &SystemView, facts: &Assessment) -> String {
 }
 
 fn critical(names: &[String], kind: &str) -> String {
-    let mut shown = Vec::from_iter(names.iter().take(NAMED_MAX).map(String::as_str));
-    let others = format!("one of some other {kind}");
-    shown.extend((names.len() > NAMED_MAX).then_some(others.as_str()));
-    format!("If {} fails, data can become unavailable.", listed(&shown, "or"))
+    let shown = Vec::from_iter(names.iter().take(NAMED_MAX).map(String::as_str));
+    let more = if names.len() > NAMED_MAX { format!(" This is also true of other {kind}.") } else { String::new() };
+    format!("If {} fails, data can become unavailable.{more}", listed(&shown, "or"))
 }
 
 fn critical_fault_sets(view: &SystemView, facts: &Assessment) -> Option<String> {
