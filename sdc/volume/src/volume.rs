@@ -11,6 +11,7 @@ use sdc_client::io::IoError;
 use sdc_client::limits::{IO_BYTES_MAX, STATUS_BYTES_MAX};
 use sdc_client::runtime::Volume;
 use sdc_client::session::{NoSpacePolicy, Policy};
+use sds_api::buf::is_zeros;
 use tokio::runtime::Handle;
 
 use crate::BLOCK;
@@ -209,11 +210,6 @@ pub fn policy(record: &VolumeRecord) -> Policy {
         || record.is_replica(Part::Landing)
         || record.labels.get(WHEN_FULL_LABEL).is_some_and(|value| value == WHEN_FULL_FAIL);
     Policy { no_space: if fails { NoSpacePolicy::Fail } else { NoSpacePolicy::Hold }, ..Policy::default() }
-}
-
-/// Ordinary data is told apart by its first bytes.
-fn is_zeros(data: &[u8]) -> bool {
-    data.first() == Some(&0) && data.chunks(BLOCK as usize).all(|block| *block == ZEROS[..block.len()])
 }
 
 /// Cuts a range into the largest writes that a volume takes, whose chunks are then written side by side.

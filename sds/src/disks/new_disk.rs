@@ -6,10 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use sds_api::buf::is_zeros;
 use sds_disk::Device;
 use sds_disk::limits::DEVICE_BYTES_UNIT;
 use sds_node::NewDisk;
-use sds_store::content::{END_BYTES, check_blank, is_zeros};
+use sds_store::content::{END_BYTES, check_blank};
 
 use super::backing;
 use crate::label;

@@ -3,7 +3,7 @@
 //! Any byte that is not zero counts as data. Signatures only improve the message.
 
 use mdm_api::ids::{DeviceId, SystemId};
-use sds_api::buf::AlignedBuf;
+use sds_api::buf::{AlignedBuf, is_zeros};
 use sds_api::checksum::crc32c;
 
 use crate::error::FormatError;
@@ -63,12 +63,6 @@ fn super_block_of(page: &[u8]) -> Option<(SystemId, DeviceId)> {
         Copy::Good(block) => Some((block.system, block.device)),
         Copy::Newer(_) | Copy::Bad => None,
     }
-}
-
-/// True if all bytes are zero.
-pub fn is_zeros(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
-    bytes.chunks(PAGE_BYTES).all(|page| *page == ZEROS[..page.len()])
 }
 
 /// Refuses a disk that is not blank. `first` starts at the start of the disk. `last` starts at a multiple of 4 KiB and ends at its end.

@@ -4,9 +4,10 @@ use std::ops::Range;
 
 use mdm_api::placement::CHUNK_BYTES;
 use sdc_client::io::{IoError, IoOutput, IoRequest};
+use sds_api::buf::is_zeros;
 
 use crate::protocol::Digest;
-use crate::{BLOCK, Volumes, is_zeros, read};
+use crate::{BLOCK, Volumes, read};
 
 /// It reads only the chunks that hold data.
 pub(crate) async fn digests(volumes: &impl Volumes, volume: usize, chunks: Range<u64>) -> Result<Vec<Digest>, IoError> {

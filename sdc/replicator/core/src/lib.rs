@@ -40,11 +40,6 @@ async fn read(volumes: &impl Volumes, volume: usize, offset: u64, length: u64) -
     }
 }
 
-fn is_zeros(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
-    bytes.chunks(ZEROS.len()).all(|block| *block == ZEROS[..block.len()])
-}
-
 /// The event that ends a transfer after this error of one of its volumes.
 pub fn event_after(error: &IoError) -> TransferEvent {
     match error {

@@ -7,10 +7,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::replication::SentVolume;
 use sdc_client::io::{IoError, IoOutput, IoRequest};
+use sds_api::buf::is_zeros;
 
 use crate::digests::digests;
 use crate::protocol::{Answer, BlockKind, Blocks, ChunkBlocks, DIGESTS_MAX, Question, READ_BLOCKS_MAX};
-use crate::{BLOCK, Volumes, is_zeros, read};
+use crate::{BLOCK, Volumes, read};
 
 /// The reads of one question that run at once.
 const READS_MAX: usize = 2;

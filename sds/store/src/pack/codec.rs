@@ -5,12 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS};
 use sds_api::blockmap::BlockMap;
-use sds_api::buf::AlignedBuf;
+use sds_api::buf::{AlignedBuf, is_zeros};
 use sds_api::store::LayerContent;
 
 use super::record::CONTAINERS_MAX;
 use super::sizes::{self, COMPRESSED_BYTES_MAX, QUARTER_BYTES, SEGMENT_QUARTERS, STEP_BYTES, Sizes};
-use crate::content::is_zeros;
 
 /// A compressed quarter begins with the length of its lz4 block.
 const LENGTH_BYTES: usize = 2;
