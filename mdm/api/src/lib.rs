@@ -85,4 +85,5 @@ pub mod timing;
 pub mod trash;
 pub mod usage;
 pub mod verbs;
+pub mod zeros;
 pub mod zone;

@@ -1,5 +1,6 @@
 //! Copies long files, and compares the content of all files. rsync reads holes like data, and this skips them.
 
+use std::collections::BTreeSet;
 use std::fs::{File, FileTimes, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use mdm_api::text::size;
+use mdm_api::zeros::{Difference, differences, is_zeros};
 use rustix::fs::{FallocateFlags, Mode, OFlags, ResolveFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
@@ -66,6 +68,7 @@ pub fn copy_long_files(from: &Path, to: &Path, source: &Survey, copy: &Survey) -
 /// Reads the data of both trees, which have the same files, and returns one that differs. The next pass copies all that differ.
 pub fn difference(from: &Path, to: &Path, source_bytes: u64) -> anyhow::Result<Option<PathBuf>> {
     let (roots, mut progress, mut first) = ([File::open(from)?, File::open(to)?], Progress::new(source_bytes), None);
+    let mut compared_links = BTreeSet::new();
     visit(from, |path, about| {
         if !about.is_file() {
             return Ok(());
@@ -76,7 +79,11 @@ pub fn difference(from: &Path, to: &Path, source_bytes: u64) -> anyhow::Result<O
             first.get_or_insert_with(|| path.to_owned());
             return Ok(());
         };
-        let mut is_equal = copy.metadata()?.len() == about.len();
+        let copied = copy.metadata()?;
+        if about.nlink() > 1 && !compared_links.insert((about.dev(), about.ino(), copied.ino())) {
+            return Ok(());
+        }
+        let mut is_equal = copied.len() == about.len();
         let note = |_, _: &[u8]| {
             is_equal = false;
             Ok(())
@@ -197,10 +204,6 @@ fn copy_attributes(original: &File, copy: &File) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_zeros(data: &[u8]) -> bool {
-    data.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()])
-}
-
 /// The first range with data at or after an offset.
 fn next_data(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
     let seek = |to| rustix::fs::seek(file, to);
@@ -245,15 +248,8 @@ fn each_difference(
         let start = data.start.clamp(at, length);
         let step = start..data.end.min(start + STEP_BYTES).clamp(start, length);
         let (wanted, present) = (read(original, &step)?, read(copy, &step)?);
-        let blocks = wanted.chunks(BLOCK_BYTES).zip(present.chunks(BLOCK_BYTES));
-        let kinds = Vec::from_iter(blocks.map(|(wanted, present)| (wanted != present).then(|| is_zeros(wanted))));
-        let mut offset = 0;
-        for run in kinds.chunk_by(|one, next| one == next) {
-            let end = (offset + run.len() * BLOCK_BYTES).min(wanted.len());
-            if run[0].is_some() {
-                found(step.start + offset as u64, &wanted[offset..end])?;
-            }
-            offset = end;
+        for Difference { range, .. } in differences(&wanted, &present, BLOCK_BYTES) {
+            found(step.start + range.start as u64, &wanted[range])?;
         }
         progress.add(step.end - step.start)?;
         at = step.end;
@@ -333,6 +329,18 @@ mod tests {
         file.set_modified(time).unwrap();
         assert_eq!((trees.pass(), trees.difference()), (0, Some("db".into())));
         assert_eq!((trees.pass(), trees.difference()), (4096, None));
+    }
+
+    #[test]
+    fn each_name_of_a_file_is_compared_if_the_copy_has_separate_files_for_them() {
+        let trees = Trees::new();
+        trees.file("one", 2 * MIB);
+        std::fs::hard_link(trees.from.join("one"), trees.from.join("two")).unwrap();
+        trees.pass();
+        assert_eq!(trees.difference(), None);
+        std::fs::remove_file(trees.to.join("two")).unwrap();
+        std::fs::write(trees.to.join("two"), vec![1; 2 * MIB as usize]).unwrap();
+        assert_eq!(trees.difference(), Some("two".into()));
     }
 
     #[test]

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use mdm_api::ids::VtreeId;
 use mdm_api::model::{AccessMode, Limits, MOVE_LABEL, Volume as VolumeRecord, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
 use mdm_api::replication::Part;
+use mdm_api::zeros::is_zeros;
 use sdc_client::io::IoError;
 use sdc_client::limits::{IO_BYTES_MAX, STATUS_BYTES_MAX};
 use sdc_client::runtime::Volume;
 use sdc_client::session::{NoSpacePolicy, Policy};
-use sds_api::buf::is_zeros;
 use tokio::runtime::Handle;
 
 use crate::BLOCK;

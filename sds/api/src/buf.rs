@@ -119,13 +119,6 @@ pub fn aligned(bytes: Bytes) -> Bytes {
     if bytes.is_empty() || is_aligned(&bytes) { bytes } else { AlignedBuf::copy_of(&bytes).freeze() }
 }
 
-/// True if all bytes are zero. Other data is usually told apart by its first byte.
-#[inline]
-pub fn is_zeros(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    bytes.first().is_none_or(|first| *first == 0) && bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use sds_api::buf::is_zeros;
+use mdm_api::zeros::is_zeros;
 use sds_disk::Device;
 use sds_disk::limits::DEVICE_BYTES_UNIT;
 use sds_node::NewDisk;

@@ -3,7 +3,8 @@
 //! Any byte that is not zero counts as data. Signatures only improve the message.
 
 use mdm_api::ids::{DeviceId, SystemId};
-use sds_api::buf::{AlignedBuf, is_zeros};
+use mdm_api::zeros::is_zeros;
+use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
 
 use crate::error::FormatError;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::zeros::is_zeros;
 use sdc_client::io::{IoError, IoOutput, IoRequest};
-use sds_api::buf::is_zeros;
 
 use crate::protocol::Digest;
 use crate::{BLOCK, Volumes, read};

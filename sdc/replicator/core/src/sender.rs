@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::replication::SentVolume;
+use mdm_api::zeros::is_zeros;
 use sdc_client::io::{IoError, IoOutput, IoRequest};
-use sds_api::buf::is_zeros;
 
 use crate::digests::digests;
 use crate::protocol::{Answer, BlockKind, Blocks, ChunkBlocks, DIGESTS_MAX, Question, READ_BLOCKS_MAX};

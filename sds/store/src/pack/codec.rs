@@ -3,9 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use mdm_api::zeros::is_zeros;
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS};
 use sds_api::blockmap::BlockMap;
-use sds_api::buf::{AlignedBuf, is_zeros};
+use sds_api::buf::AlignedBuf;
 use sds_api::store::LayerContent;
 
 use super::record::CONTAINERS_MAX;

@@ -2,7 +2,6 @@
 //!
 //! So an import continues from any content of the volume, and needs no record of its progress.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,6 +9,7 @@ use ::backup::progress::Progress;
 use ::backup::{BLOCK_BYTES, BLOCKS_PER_LIST};
 use anyhow::{Context, ensure};
 use mdm_api::space::UNIT_BYTES;
+use mdm_api::zeros::{Difference, differences};
 use sdc_volume::copy::CopyLoop;
 use tokio::task::spawn_blocking;
 
@@ -20,7 +20,6 @@ use crate::served_volume::{ServedVolume, is_out_of_space};
 const AT_ONCE: usize = 8;
 /// What is written or left out as a whole: the unit in which disks give space to a volume.
 const UNIT: usize = UNIT_BYTES as usize;
-static ZEROS: [u8; UNIT] = [0; UNIT];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
@@ -77,7 +76,7 @@ impl Copy {
         if in_volume {
             self.volume.read(offset, &mut found).context("cannot read the volume")?;
         }
-        for Difference { range, is_zeros } in differences(&wanted, &found) {
+        for Difference { range, is_zeros } in differences(&wanted, &found, UNIT) {
             let at = offset + range.start as u64;
             ensure!(pass == Pass::Write, self.source.changed(&format!("it differs from the volume after byte {at}")));
             let written =
@@ -104,46 +103,5 @@ impl Copy {
         self.volume.write(offset, bytes).context("cannot write to the volume")?;
         Progress::add(&self.progress.moved_bytes, bytes.len());
         Ok(())
-    }
-}
-
-/// Neighbouring units that have to be written, or to be zeroed.
-#[derive(Debug, PartialEq, Eq)]
-struct Difference {
-    range: Range<usize>,
-    is_zeros: bool,
-}
-
-fn differences(wanted: &[u8], found: &[u8]) -> Vec<Difference> {
-    let mut all = Vec::new();
-    for (start, (wanted, found)) in (0..).step_by(UNIT).zip(wanted.chunks(UNIT).zip(found.chunks(UNIT))) {
-        if wanted == found {
-            continue;
-        }
-        let (end, is_zeros) = (start + wanted.len(), *wanted == ZEROS[..wanted.len()]);
-        match all.last_mut() {
-            Some(Difference { range, is_zeros: was_zeros }) if range.end == start && *was_zeros == is_zeros => {
-                range.end = end;
-            }
-            _ => all.push(Difference { range: start..end, is_zeros }),
-        }
-    }
-    all
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn equal_units_are_left_out_and_zeros_are_never_written_as_data() {
-        let units = |values: [u8; 8]| values.map(|value| [vec![0; UNIT - 1], vec![value]].concat()).concat();
-        let found = differences(&units([1, 2, 0, 0, 5, 6, 0, 8]), &units([0, 9, 9, 9, 5, 0, 0, 0]));
-        let difference =
-            |units: Range<usize>, is_zeros| Difference { range: units.start * UNIT..units.end * UNIT, is_zeros };
-        assert_eq!(
-            found,
-            [difference(0..2, false), difference(2..4, true), difference(5..6, false), difference(7..8, false)]
-        );
     }
 }
