@@ -844,6 +844,16 @@ pub enum QueryAnswer {
     Backups(Vec<StoreCatalogue>),
 }
 
+impl QueryAnswer {
+    /// The view in an answer to `System` or `SystemSince`.
+    pub fn into_view(self) -> Option<SystemView> {
+        match self {
+            Self::System(view) | Self::SystemSince { view, .. } => Some(*view),
+            _ => None,
+        }
+    }
+}
+
 /// Everything there is to see, at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SystemView {

@@ -7,7 +7,7 @@ use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, SET_COOKIE,
 };
 use hyper::header::{REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use mdm_api::command::{Query, QueryAnswer, SystemView};
+use mdm_api::command::{Query, SystemView};
 use mdm_api::control::{Request, Response};
 use mdm_console::{Answers, ManualFile, Page, Seen, Stage, Wanted};
 use mdm_gateway::{Method, Refusal};
@@ -238,8 +238,7 @@ impl Gateway {
 
     async fn view_without_volumes(&self, session: &Session) -> Result<Arc<SystemView>, Refusal> {
         match self.led(session, self.pass_on(session, Request::Query(Query::WITHOUT_VOLUMES), QUERY_TIMEOUT)).await? {
-            // A leader of 0.5.0 gives the second kind.
-            Response::Query(QueryAnswer::System(view) | QueryAnswer::SystemSince { view, .. }) => Ok(view.into()),
+            Response::Query(answer) => answer.into_view().map(Arc::new).ok_or_else(unexpected),
             _ => Err(unexpected()),
         }
     }

@@ -246,12 +246,8 @@ pub async fn reported_view(session: &Session) -> anyhow::Result<SystemView> {
 
 /// The view, unless the account's project hides what the verb is about. An empty list would say that there is nothing.
 async fn view_for(session: &Session, verb: &Verb) -> anyhow::Result<SystemView> {
-    let view = match query(session, if rows::needs_volumes(verb.noun) { Query::System } else { Query::WITHOUT_VOLUMES })
-        .await?
-    {
-        QueryAnswer::System(view) | QueryAnswer::SystemSince { view, .. } => *view,
-        _ => bail!("unexpected answer"),
-    };
+    let question = if rows::needs_volumes(verb.noun) { Query::System } else { Query::WITHOUT_VOLUMES };
+    let view = query(session, question).await?.into_view().context("unexpected answer")?;
     match &view.scope {
         Some(project) if !verb.is_for(verb.role, true) => Err(outside_project(project).into()),
         _ => Ok(view),

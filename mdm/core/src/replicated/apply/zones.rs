@@ -15,7 +15,7 @@ use mdm_api::zone::{ZONES_MAX, ZoneCommand, Zones};
 use super::name::{check_name, in_use};
 use super::{done, id_ref, object, refuse};
 use crate::replicated::names::named;
-use crate::replicated::placement::{Slot, Taken, zone_copies_max};
+use crate::replicated::placement::{Slot, Taken, slots_under, zone_copies_max};
 use crate::replicated::state::{Brief, FaultUnit, PgRecord, State};
 
 static NO_ZONES: Zones = Zones { names: BTreeMap::new(), preferred: None };
@@ -33,9 +33,7 @@ pub(super) fn limit_for<'a>(
 impl State {
     /// The devices of a pool as placement would see them if it had the copies of `wanted`. Its limit for each zone follows those.
     pub(crate) fn slots_with(&self, wanted: &StoragePool) -> BTreeMap<DeviceId, Slot> {
-        let limit = limit_for(wanted, self.devices_with_servers());
-        let own = self.devices_with_servers().filter(|(device, _)| device.pool == wanted.id);
-        own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds, limit)?))).collect()
+        slots_under(self, wanted.id, limit_for(wanted, self.devices_with_servers())).collect()
     }
 
     /// The named zones.

@@ -74,8 +74,16 @@ pub fn slots(state: &State, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
 
 /// The same, in order.
 pub(crate) fn slots_in(state: &State, pool: StoragePoolId) -> impl Iterator<Item = (DeviceId, Slot)> {
+    slots_under(state, pool, state.zone_copies_max(pool))
+}
+
+/// The same, if a zone could hold so many of a group's copies.
+pub(crate) fn slots_under(
+    state: &State,
+    pool: StoragePoolId,
+    zone_copies_max: Option<u8>,
+) -> impl Iterator<Item = (DeviceId, Slot)> {
     let own = state.devices_with_servers().filter(move |(device, _)| device.pool == pool);
-    let zone_copies_max = state.zone_copies_max(pool);
     own.filter_map(move |(device, sds)| Some((device.id, Slot::of(device, sds, zone_copies_max)?)))
 }
 
