@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::coding::Scheme;
 use mdm_api::command::SystemView;
-use mdm_api::ids::{SdcId, VolumeId};
+use mdm_api::ids::{SdcId, StoragePoolId, VolumeId};
 use mdm_api::model::{SdcKind, Volume};
 use mdm_api::project::NO_PROJECT;
 use mdm_api::restore::members_of;
@@ -50,18 +50,25 @@ pub fn has_use(form: &Form<'_>, argument: &Argument) -> bool {
     }
 }
 
-/// Those of an argument's words that can be chosen. An estimate also takes a scheme that needs more servers.
+/// Those of an argument's words that can be chosen. An estimate also takes a scheme that needs more servers or fault sets.
 pub fn words(form: &Form<'_>, words: &[&str]) -> Vec<Choice> {
     let view = form.seen.view;
     let pool = view.storage_pools.iter().map(|own| &own.pool).find(|pool| Some(pool.id.0) == form.subject());
     let is_possible = |word: &&&str| {
         let Some((pool, scheme)) = pool.zip(word.parse::<Scheme>().ok()) else { return true };
-        let devices = view.devices.iter().map(|own| &own.device).filter(|device| device.pool == pool.id);
-        let servers = BTreeSet::from_iter(devices.map(|device| device.sds)).len();
         let fits_copies = pool.undecided.is_some() || scheme.parity() + 1 == usize::from(pool.copies);
-        pool.scheme() == Some(scheme) || fits_copies && (form.verb.verb == "estimate" || scheme.width() <= servers)
+        pool.scheme() == Some(scheme)
+            || fits_copies && (form.verb.verb == "estimate" || scheme.width() <= fault_units(view, pool.id))
     };
     words.iter().filter(is_possible).map(Choice::of).collect()
+}
+
+/// The number of fault sets, and of servers outside of any, that have devices of a pool.
+fn fault_units(view: &SystemView, pool: StoragePoolId) -> usize {
+    let devices = view.devices.iter().map(|own| &own.device).filter(|device| device.pool == pool);
+    let with_devices = BTreeSet::from_iter(devices.map(|device| device.sds));
+    let servers = view.sds.iter().filter(|sds| with_devices.contains(&sds.id));
+    BTreeSet::from_iter(servers.map(|sds| sds.fault_set.ok_or(sds.id))).len()
 }
 
 /// `None` if the value is typed.
@@ -223,5 +230,21 @@ fn fits_client(form: &Form<'_>, sdc: SdcId) -> bool {
         // The other fields show the present values of that client.
         "limit" | "set-access" if linked.is_some() => linked == Some(sdc.0),
         _ => form.targets.is_empty() || volumes().any(has),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::ids::FaultSetId;
+
+    use super::*;
+    use crate::testing::system;
+
+    #[test]
+    fn the_servers_of_a_fault_set_hold_one_shard_together() {
+        let mut view = system();
+        assert_eq!(fault_units(&view, StoragePoolId(8)), 2);
+        view.sds.iter_mut().for_each(|sds| sds.fault_set = Some(FaultSetId(5)));
+        assert_eq!(fault_units(&view, StoragePoolId(8)), 1);
     }
 }
