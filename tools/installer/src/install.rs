@@ -257,7 +257,7 @@ impl Install<'_> {
             exit 1",
             first.node.at(6611)
         );
-        self.run(first, "setting up the first metadata manager", &script).map(drop)
+        self.run(first, "configuring the first metadata manager", &script).map(drop)
     }
 
     /// Asks the system.
@@ -295,7 +295,7 @@ impl Install<'_> {
         token_for: &str,
         options: &str,
     ) -> anyhow::Result<()> {
-        say(host, &format!("joining the system ({})", daemon.files));
+        say(host, &format!("configuring {}", daemon.files));
         self.join_silently(host, daemon, config, token_for, options)
     }
 
@@ -322,7 +322,7 @@ impl Install<'_> {
             _ => String::new(),
         };
         let script = format!("{config}\n{script}\nsystemctl enable --now {unit}");
-        self.run_silently(host, &format!("joining the system ({files})"), &script).map(drop)
+        self.run_silently(host, &format!("configuring {files}"), &script).map(drop)
     }
 
     /// The key that leads every daemon to the metadata managers when they have new addresses.

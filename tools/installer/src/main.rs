@@ -139,7 +139,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     println!("{source}");
     let mut hosts = survey::look_at(&ssh, nodes);
     let checked = survey::check(&ssh, &mut hosts, &source.catalog);
-    hosts.iter().for_each(survey::print);
+    hosts.iter().for_each(|host| survey::print(host, &source.catalog));
     checked.context("nothing was done")?;
     ensure!(
         hosts.iter().all(|host| host.facts.problems.is_empty()),
@@ -205,8 +205,8 @@ fn proxmox_table(arguments: &Arguments, ssh: &mut Ssh) -> anyhow::Result<Vec<Nod
 
 /// Collects logs or uninstalls. Neither needs packages.
 fn support(arguments: &Arguments, ssh: &Ssh, hosts: &[Host]) -> anyhow::Result<()> {
-    hosts.iter().for_each(survey::print);
     let source = Source::default();
+    hosts.iter().for_each(|host| survey::print(host, &source.catalog));
     let install = arguments.install(ssh, hosts, &source);
     if let Some(folder) = &arguments.logs {
         return install.collect_logs(folder);

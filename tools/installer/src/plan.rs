@@ -215,7 +215,9 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
     let columns: Vec<Option<Column>> = rows[at].cells.iter().map(column).collect();
     let (mut nodes, mut wrong): (Vec<Node>, Vec<String>) = (Vec::new(), Vec::new());
     let (mut ignored, mut addresses) = (Vec::new(), BTreeSet::new());
-    for row in rows[at + 1..].iter().filter(|row| row.cells.iter().any(|cell| !cell.is_empty())) {
+    // A table that was copied from the manual has a rule below its header.
+    let has_content = |cell: &str| !cell.trim_matches(['-', ':']).is_empty();
+    for row in rows[at + 1..].iter().filter(|row| row.cells.iter().any(has_content)) {
         let (number, mut notes) = (row.number, Vec::new());
         match check_titles(&rows[at].cells, &row.cells).and_then(|()| node(row, &columns, &mut notes)) {
             Ok(node) if !addresses.insert(node.address.clone()) => {
@@ -476,7 +478,10 @@ mod tests {
         let titled = format!("Our cluster in B\u{fc}hl,,\n\n{}", TABLE.replace("10.0.0.2", ",,,,\n10.0.0.2"));
         let latin = Vec::from_iter(titled.chars().map(|letter| u8::try_from(letter).unwrap()));
         let strip = |nodes: Vec<Node>| nodes.into_iter().map(|node| Node { row: 0, ..node }).collect::<Vec<_>>();
-        assert_eq!(strip(read(&latin).unwrap().nodes), strip(nodes));
+        assert_eq!(strip(read(&latin).unwrap().nodes), strip(nodes.clone()));
+        let lines = semicolons.lines().map(|line| format!("| {} |\n", line.replace(';', " | ")));
+        let markdown = String::from_iter(lines).replacen('\n', "\n|---|:---|---|\n", 1);
+        assert_eq!(strip(read(markdown.as_bytes()).unwrap().nodes), strip(nodes));
     }
 
     #[test]

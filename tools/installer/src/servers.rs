@@ -134,7 +134,7 @@ impl<'a> Install<'a> {
     /// Has a host's data servers join.
     pub fn join_servers(&self, host: &Host, servers: &[DataServer]) -> anyhow::Result<()> {
         let processes = if servers.len() > 1 { format!(", {} processes", servers.len()) } else { String::new() };
-        say(host, &format!("joining the system (sds{processes})"));
+        say(host, &format!("configuring sds{processes}"));
         servers.iter().try_for_each(|one| {
             self.join_silently(
                 host,

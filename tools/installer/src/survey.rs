@@ -98,7 +98,7 @@ fn lacking_packages(host: &Host, catalog: &Catalog) -> Vec<String> {
 }
 
 /// Prints the row of a host, with its notes and problems.
-pub fn print(host: &Host) {
+pub fn print(host: &Host, catalog: &Catalog) {
     let Host { node, facts } = host;
     let state = match (facts.is_reached, facts.is_member) {
         (false, _) => "not reached",
@@ -115,7 +115,13 @@ pub fn print(host: &Host) {
     let versions =
         BTreeSet::from_iter(facts.packages.values().map(String::as_str).filter(|version| !version.is_empty()));
     if !versions.is_empty() {
-        println!("        it has version {}", Vec::from_iter(versions).join(" and "));
+        let later = |package: &str| {
+            let own = facts.packages.get(package).filter(|own| !own.is_empty())?;
+            catalog.version(package).filter(|offered| is_newer(offered, own))
+        };
+        let upgrade = host.packages().into_iter().find_map(later);
+        let upgrade = upgrade.map(|to| format!(", and is upgraded to {to}, one daemon at a time")).unwrap_or_default();
+        println!("        it has version {}{upgrade}", Vec::from_iter(versions).join(" and "));
     }
     if node.is_docker && facts.problems.is_empty() && !facts.has_engine {
         println!("        it has no Docker Engine yet; the plugin serves the one that you install");
