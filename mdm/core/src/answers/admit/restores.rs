@@ -77,7 +77,10 @@ fn find<'a>(state: &State, observed: &'a Observed, order: &RestoreOrder) -> Resu
         && of_name().last().is_some_and(|(_, last, _)| last == newest.1)
         && all().all(|(_, backup, _)| is_own(backup) || backup.identity != newest.1.identity);
     if !is_plain {
-        let message = format!("Several volumes, stores or systems have backups of '{}'", order.backup);
+        let message = format!(
+            "Several volumes, stores or systems have backups of '{}'. A volume that was created again counts as another one",
+            order.backup
+        );
         let remedy = format!("give an id from `scli backup list`, such as {} in the store {}", newest.1.id, newest.0);
         return refuse(ErrorCode::InvalidArgument, message, remedy);
     }
@@ -132,7 +135,7 @@ fn check_unused(state: &State, observed: &Observed, order: &RestoreOrder) -> Res
         return Ok(());
     }
     let message = format!("Cannot replace volumes that are in use: {}", used.join("; "));
-    refuse(ErrorCode::VolumeMapped, message, "stop their users or unmap them, or choose volumes with --only")
+    refuse(ErrorCode::VolumeMapped, message, "stop their users, or unmap them")
 }
 
 /// The restored data needs space beside the present data, and a pool that is nearly full would delete that from its trash at once.

@@ -1,5 +1,5 @@
 //! A restored volume or a clone gets the policies that its original had, as soon as it has the original's name. A restored volume
-//! then also gets the original's name in Docker.
+//! then also gets the original's name in Docker. The same holds for a volume that comes back from the trash.
 //!
 //! Until then, labels remember all this. A copy that is restored only to get a file back therefore gets no backups.
 
@@ -20,6 +20,12 @@ use super::refuse;
 use super::replication::cuts::may_meet;
 use super::trash::check_docker_name;
 use crate::replicated::state::State;
+
+/// False if the labels remember another original already.
+fn remember_original(labels: &mut BTreeMap<String, String>, name: &str) -> bool {
+    name.len() <= LABEL_VALUE_BYTES_MAX
+        && labels.entry(ORIGINAL_NAME_LABEL.to_owned()).or_insert_with(|| name.to_owned()) == name
+}
 
 impl State {
     /// The label with which a backup records the policies that have this volume by name. It has as many as fit.
@@ -51,6 +57,31 @@ impl State {
         if let Some(policies) = self.policies_label(has_original) {
             labels.extend([(ORIGINAL_NAME_LABEL.to_owned(), original.name.clone()), policies]);
         }
+    }
+
+    /// Lets the labels of a volume's replaced data remember the policies that have the volume by name.
+    pub(super) fn bequeath_attached_policies(&self, original: &Volume, labels: &mut BTreeMap<String, String>) {
+        if let Some(policies) = self.attached_policies_label(original.id)
+            && remember_original(labels, &original.name)
+        {
+            labels.extend([policies]);
+        }
+    }
+
+    /// Gives a volume that leaves the trash under another name that name in Docker too, until it gets its former name back.
+    pub(super) fn rename_in_docker(
+        &self,
+        labels: &mut BTreeMap<String, String>,
+        former: &str,
+        name: &str,
+    ) -> Result<(), CommandError> {
+        let Some(in_docker) = labels.get_mut(DOCKER_NAME_LABEL) else { return Ok(()) };
+        check_docker_name(name)?;
+        let former_in_docker = std::mem::replace(in_docker, name.to_owned());
+        if self.follows(Feature::BackupSets) && former_in_docker != name && remember_original(labels, former) {
+            labels.entry(ORIGINAL_DOCKER_NAME_LABEL.to_owned()).or_insert(former_in_docker);
+        }
+        Ok(())
     }
 
     /// The labels that remember the original of a volume that is restored from the backup with this id and these labels.

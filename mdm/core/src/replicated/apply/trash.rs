@@ -5,10 +5,11 @@ use std::mem::{replace, take};
 
 use mdm_api::command::{Alert, CommandAnswer, CommandResult, ObjectRef, Severity};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::Footprint;
 use mdm_api::ids::{PgId, StoragePoolId, VolumeId};
 use mdm_api::map::MapKey;
-use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, NAME_LABELS, Volume};
+use mdm_api::model::{CSI_IDENTITY_LABELS, NAME_LABELS, Volume};
 use mdm_api::replication::Part;
 use mdm_api::trash::{KEEP_S_MAX, TrashCommand, Trashed};
 
@@ -97,10 +98,7 @@ impl State {
             check_name(name)?;
             name.clone_into(&mut volume.name);
             volume.labels.retain(|key, _| !CSI_IDENTITY_LABELS.contains(&key.as_str()));
-            if let Some(in_docker) = volume.labels.get_mut(DOCKER_NAME_LABEL) {
-                check_docker_name(name)?;
-                name.clone_into(in_docker);
-            }
+            self.rename_in_docker(&mut volume.labels, &trashed.name, name)?;
         }
         // Its tree may have changed its project meanwhile.
         let is_relative =
@@ -109,9 +107,13 @@ impl State {
             volume.project.clone_from(&relative.project);
         }
         self.check_restored(&volume, project)?;
+        self.check_original_name(&volume, &volume.labels, &volume.name)?;
         let Volume { id, size_bytes, .. } = volume;
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));
+        if self.follows(Feature::BackupSets) {
+            self.succeed_original(id);
+        }
         Ok(CommandAnswer::Volume { id, size_bytes })
     }
 

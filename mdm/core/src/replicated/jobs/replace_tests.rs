@@ -8,6 +8,7 @@ use mdm_api::file_system::UserKind;
 use mdm_api::ids::{VolumeId, VtreeId};
 use mdm_api::job::{JobOrder, JobState};
 use mdm_api::model::{CSI_NAME_LABEL, DOCKER_NAME_LABEL, KEY_LABEL};
+use mdm_api::policy::PolicySettings;
 use mdm_api::restore::{RestoreOrder, RestoredVolume};
 use mdm_api::task::{TaskEvent, Work};
 use mdm_api::trash::TrashCommand;
@@ -217,4 +218,34 @@ fn a_restored_volume_gets_the_docker_name_of_its_original_with_its_name() {
     site.admin(rename("copy", "data")).unwrap();
     assert_eq!(in_docker(&site), ["spoilt", "shop_data"]);
     assert_eq!(site.state().volumes()[&restored].labels.len(), 1);
+}
+
+#[test]
+fn replaced_data_that_gets_the_volumes_name_back_also_gets_its_docker_name_and_its_policies() {
+    let rename = |volume: &str, name: &str| Admin::RenameVolume { volume: volume.into(), name: name.to_owned() };
+    let restore = |old: VolumeId, name: Option<&str>| {
+        Admin::Trash(TrashCommand::Restore { volume: id(old.0), name: name.map(str::to_owned), as_thin: false })
+    };
+    let remove = || Admin::Trash(TrashCommand::Put { volume: "data".into() });
+    let ways: [&dyn Fn(VolumeId) -> Vec<Admin>; 3] =
+        [&|old| vec![remove(), restore(old, None)], &|old| vec![remove(), restore(old, Some("data"))], &|old| {
+            vec![restore(old, Some("old")), rename("data", "restored"), rename("old", "data")]
+        }];
+    for way in ways {
+        let (mut site, _) = site();
+        let settings = PolicySettings { every_s: 3600, keep: vec![1], ..PolicySettings::default() };
+        let volumes = vec!["data".into()];
+        site.admin(Admin::AddPolicy { name: "hourly".to_owned(), settings, volumes, is_paused: true }).unwrap();
+        site.answer = succeed;
+        site.start(order(&["data"], 0));
+        site.pass(10);
+        let old = site.state().volumes.trash().next().unwrap().0.id;
+        for command in way(old) {
+            site.admin(command).unwrap();
+        }
+        let volume = &site.state().volumes()[&old];
+        assert_eq!((&*volume.name, &*volume.labels[DOCKER_NAME_LABEL]), ("data", "shop_data"));
+        assert!(volume.labels.keys().all(|key| !key.starts_with("backup.")), "{:?}", volume.labels);
+        assert!(site.state().policies.values().any(|record| record.policy.attached.contains(&old)));
+    }
 }

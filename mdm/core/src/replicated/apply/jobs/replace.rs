@@ -161,7 +161,10 @@ impl State {
             return;
         }
         let all = Vec::from_iter(self.rest_of_set(job).chain([&*job]).cloned());
-        if let Err(error) = all.iter().try_for_each(|member| self.check_completion(member, at_s)) {
+        if let Err(mut error) = all.iter().try_for_each(|member| self.check_completion(member, at_s)) {
+            if error.code == ErrorCode::VolumeMapped {
+                "nothing was replaced. Stop its users, and repeat the command".clone_into(&mut error.remedy);
+            }
             return self.fail(job, &error.to_string(), true, at_s);
         }
         for member in &all {
@@ -204,11 +207,13 @@ impl State {
             volume.labels = replaced_labels(&present, &restore.labels);
             volume.extra.stays_mirrored = restored.extra.stays_mirrored;
         });
+        let mut labels = present.labels.clone();
+        labels.retain(|key, _| !CSI_IDENTITY_LABELS.contains(&key.as_str()));
+        self.bequeath_attached_policies(&present, &mut labels);
         self.change_volume(restored.id, |old| {
             (old.size_bytes, old.content_root, old.job) = (present.size_bytes, Some(present.key_root()), None);
             (old.name, old.project) = (present.name.clone(), present.project.clone());
-            old.labels = present.labels.clone();
-            old.labels.retain(|key, _| !CSI_IDENTITY_LABELS.contains(&key.as_str()));
+            old.labels = labels;
             old.extra.stays_mirrored = present.extra.stays_mirrored;
         });
         self.move_to_trash(restored.id, &job.requester, at_s);
