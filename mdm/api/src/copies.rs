@@ -46,7 +46,7 @@ impl AdminCommand {
 pub fn writes_on_one_disk(pools: &[&str]) -> String {
     let plural = if pools.len() == 1 { "" } else { "s" };
     format!(
-        "While the server is stopped, writes to storage pool{plural} {} will rest on one disk. If that disk fails, they are lost.",
+        "During the stop, writes to storage pool{plural} {} will rest on one disk. If that disk fails, they are lost.",
         pools.join(", ")
     )
 }

@@ -30,6 +30,11 @@ pub fn sentence(text: &str) -> String {
     format!("{}.", capitalized(text.trim_end_matches('.')))
 }
 
+/// A number of fault units, for example "1 server or fault set".
+pub fn fault_units(count: usize) -> String {
+    if count == 1 { "1 server or fault set".to_owned() } else { format!("{count} servers or fault sets") }
+}
+
 /// Bytes for people.
 pub fn size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 5] = [("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];

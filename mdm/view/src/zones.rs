@@ -18,10 +18,17 @@ pub(crate) fn of_manager(view: &SystemView, mdm: MdmId) -> Option<ZoneId> {
     view.assessment.zones.iter().find(|own| own.managers.contains(&mdm)).map(|own| own.zone)
 }
 
-/// A zone without data servers has the state of its managers.
+/// True if most of the managers that vote run outside the zone.
+fn leaves_a_majority(view: &SystemView, own: &ZoneAssessment) -> bool {
+    let voters = || view.cluster.members.iter().filter(|one| one.mdm.voter);
+    2 * voters().filter(|one| one.connected && !own.managers.contains(&one.mdm.id)).count() > voters().count()
+}
+
+/// A zone without data servers has the state of its managers and clients.
 fn state(view: &SystemView, own: &ZoneAssessment) -> ZoneState {
-    let mut managers = view.cluster.members.iter().filter(|one| own.managers.contains(&one.mdm.id)).peekable();
-    let is_offline = managers.peek().is_some() && managers.all(|one| !one.connected);
+    let managers = view.cluster.members.iter().filter(|one| own.managers.contains(&one.mdm.id));
+    let clients = view.sdcs.iter().filter(|one| one.sdc.zone == Some(own.zone));
+    let is_offline = managers.map(|one| one.connected).chain(clients.map(|one| one.connected)).max() == Some(false);
     view.zone_state(own.zone).unwrap_or(if is_offline { ZoneState::Offline } else { ZoneState::Online })
 }
 
@@ -36,7 +43,7 @@ pub(crate) fn rows(view: &SystemView) -> Vec<Row> {
             ("id", id(own.zone)),
             ("name", name(view, Some(own.zone))),
             ("state", json!(state(view, own).words())),
-            ("can_fail", json!(is_judged.then_some(!own.is_critical))),
+            ("can_fail", json!(is_judged.then_some(!own.is_critical && leaves_a_majority(view, own)))),
             ("preferred", json!(view.system.zones.preferred == Some(own.zone))),
             ("capacity_bytes", json!(devices().map(|one| one.device.size_bytes).sum::<u64>())),
             ("used_bytes", json!(devices().map(|one| one.used_bytes).sum::<u64>())),

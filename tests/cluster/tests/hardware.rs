@@ -123,7 +123,7 @@ fn two_servers_join_a_fault_set_in_use_and_may_then_fail_together() {
         under_writes(system, || {
             system.scli(&join("sds1"))?;
             system.scli(&join("sds2"))?;
-            ensure!(refusal(system, &join("sds3"))?.contains("only 1 servers or fault sets"));
+            ensure!(refusal(system, &join("sds3"))?.contains("only 1 server or fault set"));
             wait_until("all copies are apart", TIMEOUT, || Ok(system.status()?["placement_groups"]["degraded"] == 0))?;
             system.kill("sds1")?;
             system.kill("sds2")

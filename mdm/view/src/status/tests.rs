@@ -3,7 +3,8 @@
 use mdm_api::advice::Healing;
 use mdm_api::assessment::PoolAssessment;
 use mdm_api::command::Alert;
-use mdm_api::ids::StoragePoolId;
+use mdm_api::ids::{MdmId, StoragePoolId};
+use mdm_api::zone::ZoneAssessment;
 use serde_json::{Value, json};
 
 use super::*;
@@ -351,4 +352,13 @@ fn local_volumes_that_follow_their_users_are_counted_under_rebuild() {
     let of = |state| json!({ "vtree": 1, "home": [2, 50], "state": state });
     view.extra.localities = serde_json::from_value(json!([of("Moving"), of("NoSpace"), of("Moving")])).unwrap();
     assert!(shown(&status(&view, &[])).contains(" 2 local volumes are moving to the hosts of their users.\n"));
+}
+
+#[test]
+fn the_zone_of_a_tie_breaker_can_fail_only_while_the_other_managers_are_a_majority() {
+    for (managers, can_fail) in [([true, true, true], true), ([true, false, true], false)] {
+        let mut view = view([8, 0, 0], managers, Vec::new());
+        view.assessment.zones = vec![ZoneAssessment { managers: vec![MdmId(3)], ..ZoneAssessment::default() }];
+        assert_eq!(*crate::zones::rows(&view)[0].field("can_fail"), can_fail);
+    }
 }

@@ -113,8 +113,9 @@ impl World {
         });
         let mut sets = places(Extent::FaultSet).filter(|place| place.fault_set.is_some());
         let mut zones = places(Extent::Zone).filter(|place| place.zone.is_some());
+        let is_spread = view.sds.iter().any(|sds| sds.zone != view.sds[0].zone);
         for (code, has_cause) in [
-            ("managers_in_one_zone", zones.any(|zone| zone.has_most_managers(view))),
+            ("managers_in_one_zone", is_spread && zones.any(|zone| zone.has_most_managers(view))),
             ("copies_on_one_host", is_doubled),
             ("managers_on_one_host", places(Extent::Host).any(|host| host.has_most_managers(view))),
             ("managers_in_one_fault_set", sets.any(|set| set.has_most_managers(view))),

@@ -28,6 +28,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         };
         format!("{} of {total} placement groups {condition}{effect}", groups.len())
     };
+    let later = if own.is_rebuilt_later { ". Copies that stay offline for a minute are rebuilt" } else { "" };
     if !own.unserved.groups.is_empty() {
         let effect = |volumes| format!("parts of the volumes {volumes} cannot be read or written");
         let mut message = describe(&own.unserved.groups, "are unavailable", effect);
@@ -51,7 +52,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         if let [only @ Remedy::Wait { .. }] = &mut remedies[..] {
             *only = super::slow::remedy_for_learners(facts, &own.read_only.groups).unwrap_or(*only);
         }
-        found.push(problem(Severity::Critical, "writes_blocked", message, remedies));
+        found.push(problem(Severity::Critical, "writes_blocked", message + later, remedies));
     }
     if let Some(cause) = found.first_mut().filter(|_| !own.unopened.is_empty()) {
         let volumes = named(own.unopened.iter().filter_map(|id| state.volumes().get(id)).map(|volume| &volume.name));
@@ -60,7 +61,6 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     if !own.degraded.groups.is_empty() {
         let effect = |volumes| format!("further failures can stop the volumes {volumes} or lose their data");
         let message = describe(&own.degraded.groups, &format!("have fewer than {} copies", own.demanded), effect);
-        let later = if own.is_rebuilt_later { ". Copies that stay offline for a minute are rebuilt" } else { "" };
         found.push(problem(Severity::Warning, "groups_degraded", message + later, best(&own.degraded.remedies)));
     }
     if state.growing.contains_key(&pool.id) {

@@ -62,6 +62,8 @@ fn most_managers_in_set(facts: &Facts<'_>, set: &Host<'_>) -> Option<Alert> {
 }
 
 fn most_managers_in_zone(facts: &Facts<'_>, zone: &Host<'_>) -> Option<Alert> {
+    // If all data is in this zone, no manager elsewhere would keep a volume running.
+    facts.state.sds().values().find(|sds| sds.zone != zone.zone)?;
     let message =
         lost_majority(facts, zone)? + ": if it fails, there is no failover, and volumes hang in the other zones too";
     let remedy = "add a manager outside this zone with `mdm join`, then remove one of these with `scli mdm remove`. \

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{Alert, Severity};
-use mdm_api::ids::ZoneId;
+use mdm_api::ids::{DeviceId, ZoneId};
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::zone::ZoneState;
 
@@ -44,7 +44,7 @@ fn out_of_service(facts: &Facts<'_>, host: &Host<'_>) -> Option<Problem> {
     } else {
         let message = format!("It is offline, or cut off from the other zones{managers}");
         Problem::new(facts, Severity::Critical, "zone_away", object, message, vec![Remedy::StartZone { zone }])
-            .note("If it is lost for good, see \"Survive the loss of a room\" in the manual")
+            .note("If it stays offline, see \"Work on without a room\" in the manual")
     })
 }
 
@@ -92,8 +92,18 @@ pub(super) fn critical(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Alert> 
 /// Groups have all their copies, but too many of them in one zone. While a zone is out of service, its own alert says enough.
 pub(super) fn crowded(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let (state, pool) = (facts.state, own.pool);
-    pool.extra.zone_copies_max.filter(|_| facts.zones.out_of_service.is_empty())?;
-    let is_meant = |record: &&PgRecord| record.is_crowded && !own.lacking.groups.contains(&record.config.pg);
+    let most = pool.extra.zone_copies_max.filter(|_| facts.zones.out_of_service.is_empty())?;
+    // A surplus copy, which is about to be dropped, puts nothing at risk.
+    let depends_on = |record: &PgRecord, zone: ZoneId| {
+        let is_outside = |device: &DeviceId| state.sds_of(*device).is_some_and(|sds| sds.zone != Some(zone));
+        state.spread(record.config.isr.iter().copied().filter(is_outside))
+            < usize::from(pool.copies.saturating_sub(most))
+    };
+    let is_meant = |record: &&PgRecord| {
+        record.is_crowded
+            && !own.lacking.groups.contains(&record.config.pg)
+            && state.zones().names.keys().any(|zone| depends_on(record, *zone))
+    };
     let groups = Vec::from_iter(of_pool(&facts.troubled, pool.id).iter().copied().filter(is_meant));
     let first = groups.first()?;
     let space = CopySpace::of(facts.view.observed, facts.survey, pool);

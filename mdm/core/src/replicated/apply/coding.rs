@@ -6,6 +6,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::layout::LayoutKind;
 use mdm_api::map::MapKey;
 use mdm_api::model::StoragePool;
+use mdm_api::text::fault_units;
 
 use super::{CommandResult, object, refuse};
 use crate::State;
@@ -72,7 +73,7 @@ impl State {
             );
         }
         if units < needs(&scheme) {
-            let has = format!("Storage pool '{name}' has devices in only {units} servers or fault sets");
+            let has = format!("Storage pool '{name}' has devices in only {}", fault_units(units));
             let or_narrower = if scheme.data() > 2 { ", or use a narrower scheme" } else { "" };
             let (message, remedy) = if units < scheme.width() {
                 (

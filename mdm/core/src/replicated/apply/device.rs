@@ -8,6 +8,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, ProcessIncarnation, SdsId, StoragePoolId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{Device, DeviceState};
+use mdm_api::text::fault_units;
 
 use super::name::{check_name, check_text, clip, in_use};
 use super::rows::needed_shards;
@@ -398,9 +399,9 @@ impl State {
             return refuse(
                 ErrorCode::TooFewFaultUnits,
                 format!(
-                    "Without {what}, storage pool '{}' has devices in only {} servers or fault sets, but keeps {} copies",
+                    "Without {what}, storage pool '{}' has devices in only {}, but keeps {} copies",
                     pool.name,
-                    units.len(),
+                    fault_units(units.len()),
                     pool.copies
                 ),
                 remedy,

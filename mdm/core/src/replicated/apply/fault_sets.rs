@@ -9,6 +9,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, FaultSetId, SdsId};
 use mdm_api::map::MapKey;
 use mdm_api::model::StoragePool;
+use mdm_api::text::fault_units;
 
 use super::{object, refuse};
 use crate::replicated::placement::slots;
@@ -83,7 +84,7 @@ impl State {
         }
         if units < copies {
             let message =
-                format!("Storage pool '{name}' would have only {units} servers or fault sets for its {copies} copies");
+                format!("Storage pool '{name}' would have only {} for its {copies} copies", fault_units(units));
             return refuse(ErrorCode::TooFewFaultUnits, message, "add devices on another server first");
         }
         self.check_units_for_rows(pool, units, "After this change")?;

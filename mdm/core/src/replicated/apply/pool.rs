@@ -13,6 +13,7 @@ use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::map::MapKey;
 use mdm_api::model::{RebuildSpeed, StoragePool};
 use mdm_api::placement::PLACEMENT_VERSION;
+use mdm_api::text::fault_units;
 
 use super::name::{check_name, in_use};
 use super::zones::limit_for;
@@ -175,12 +176,12 @@ impl State {
             CommandError::new(
                 ErrorCode::TooFewFaultUnits,
                 format!(
-                    "Storage pool '{}' needs devices in {copies} different servers or fault sets, but only {units} have connected devices",
+                    "Storage pool '{}' needs devices in {copies} different servers or fault sets, but has connected devices in only {units}",
                     record.name
                 ),
                 format!(
-                    "add devices in {} more servers or fault sets with `scli device add`, and start those servers{fewer}",
-                    copies - units
+                    "add devices in another {} with `scli device add`, and start the servers{fewer}",
+                    fault_units(copies - units)
                 ),
             )
         })

@@ -9,6 +9,7 @@ use mdm_api::epoch::Epoch;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use mdm_api::model::StoragePool;
+use mdm_api::text::fault_units;
 
 use super::{CommandResult, done, refuse};
 use crate::replicated::command::{RowChange, RowUpdate};
@@ -227,7 +228,8 @@ impl State {
         refuse(
             ErrorCode::TooFewFaultUnits,
             format!(
-                "{what}, storage pool '{name}' has devices in only {units} servers or fault sets, but its erasure coding needs {width}"
+                "{what}, storage pool '{name}' has devices in only {}, but its erasure coding needs {width}",
+                fault_units(units)
             ),
             format!("add a device on another server first, or {change} and wait until the data has moved"),
         )

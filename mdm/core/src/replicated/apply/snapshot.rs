@@ -194,7 +194,7 @@ impl State {
         if let Some(mapping) = self.mappings.values().find(writer) {
             return refuse(
                 ErrorCode::VolumeMapped,
-                format!("Snapshot '{}' is mapped read-write to SDC {}", from.name, mapping.sdc),
+                format!("Snapshot '{}' is mapped read-write to {}", from.name, self.client_title(mapping.sdc)),
                 "unmap it, or restore from a snapshot of it",
             );
         }

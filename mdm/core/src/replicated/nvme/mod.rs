@@ -16,6 +16,7 @@ use mdm_api::nvme::{HostSecrets, Namespace, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::State;
+use crate::replicated::names::client_name;
 
 /// A rescue skips this many namespace ids, which the lost managers may have given.
 const NSIDS_SKIPPED: u32 = 64;
@@ -76,8 +77,9 @@ impl State {
 
     /// A client in a refusal: a data client as ScaleIO names it.
     pub(crate) fn client_title(&self, id: SdcId) -> String {
-        match self.sdcs.get(&id).filter(|sdc| sdc.kind() == SdcKind::NvmeHost) {
-            Some(host) => format!("NVMe host '{}'", crate::replicated::names::client_name(host)),
+        match self.sdcs.get(&id) {
+            Some(host) if host.kind() == SdcKind::NvmeHost => format!("NVMe host '{}'", client_name(host)),
+            Some(sdc) => format!("SDC {}", client_name(sdc)),
             None => format!("SDC {id}"),
         }
     }

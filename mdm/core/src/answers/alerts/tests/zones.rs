@@ -47,11 +47,13 @@ fn a_room_that_is_offline_is_named_in_place_of_its_servers() {
 }
 
 #[test]
-fn a_room_with_half_of_the_managers_is_named() {
+fn a_room_with_half_of_the_managers_is_named_unless_it_has_all_data_servers() {
     let (mut watch, servers) = rooms();
     watch.live.world.add_voter("second", &format!("host{}", servers[0]), 6612);
     watch.live.world.add_voter("third", &format!("host{}", servers[1]), 6613);
     assert!(codes(&watch).contains(&"managers_in_one_zone".to_owned()), "{:?}", codes(&watch));
+    watch.live.world.set_zone("room-a", servers.iter().map(|sds| sds.0)).unwrap();
+    assert!(!codes(&watch).contains(&"managers_in_one_zone".to_owned()), "{:?}", codes(&watch));
 }
 
 #[test]
