@@ -1,7 +1,7 @@
 //! Erasure coding on one device of a data server, as a pure state machine.
 //!
 //! Writes stay mirrored. A cold layer is encoded once, and its shards go to the holders of its group's row. Its copies then free
-//! their blocks, and keep the record with its checksums. A stripe is never updated. Section 8 of docs/internals/architecture.md
+//! their blocks, and keep the record with its checksums. A stripe is never updated. docs/internals/storage-engine.md
 //! describes the protocol, and invariants I57 to I61 what it keeps.
 //!
 //! ```text

@@ -18,7 +18,7 @@ const WORDS_MAX: [(&str, usize); 5] = [
     ("docs/start/", 700),
     ("docs/concepts/", 700),
     ("docs/guides/", 700),
-    ("docs/internals/architecture.md", 8_000),
+    ("docs/internals/architecture.md", 5_000),
     (FOLDER, 4_000),
 ];
 
