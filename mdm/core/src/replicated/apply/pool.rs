@@ -13,7 +13,6 @@ use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::map::MapKey;
 use mdm_api::model::{RebuildSpeed, StoragePool};
 use mdm_api::placement::PLACEMENT_VERSION;
-use mdm_api::text::fault_units;
 
 use super::name::{check_name, in_use};
 use super::zones::limit_for;
@@ -180,8 +179,8 @@ impl State {
                     record.name
                 ),
                 format!(
-                    "add devices in another {} with `scli device add`, and start the servers{fewer}",
-                    fault_units(copies - units)
+                    "add devices in {} more with `scli device add`, and start their servers{fewer}",
+                    copies - units
                 ),
             )
         })
