@@ -239,3 +239,23 @@ fn calls(rig: &mut Rig, cell: &Cell) -> anyhow::Result<Option<(f64, f64)>> {
     let per = |calls: Option<u64>, round: &Round| Some(calls? as f64 / round.operations.max(1) as f64);
     Ok(per(raw_calls, &raw).zip(per(store_calls, &round)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_accepts_the_requests_of_every_cell_that_writes() {
+        const BYTES: u64 = 256 << 20;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("device");
+        std::fs::File::create(&path).unwrap().set_len(BYTES).unwrap();
+        let mut rig = Rig::new(Disk::open(&path, Engine::Automatic).unwrap(), BYTES, None).unwrap();
+        rig.fill(8).unwrap();
+        for cell in cell::all(1, 1).iter().filter(|cell| !matches!(cell.kind, cell::Kind::Read)) {
+            let round = rig.run(cell, Stop::PartOfJournal(64)).unwrap();
+            assert!(round.written_bytes > 0, "{}", cell.name);
+        }
+        rig.close().unwrap();
+    }
+}

@@ -32,8 +32,8 @@ use super::cell::{Cell, Kind, Latencies, Place, Random, Round, Stop};
 
 const GROUPS: u64 = 32;
 const TICK: Duration = Duration::from_millis(10);
-/// Chunks from here on have never been written when a cell begins.
-const FRESH_FROM: u64 = 1 << 32;
+/// Chunks from here on have never been written when a cell begins. The store takes indexes of 32 bits.
+const FRESH_FROM: u64 = 1 << 31;
 /// A state as long as that of a group with some clients.
 const STATE_BYTES: usize = 1000;
 
