@@ -75,7 +75,7 @@ impl State {
         self.sdcs.get(&sdc).is_some_and(|sdc| sdc.kind() == SdcKind::NvmeHost)
     }
 
-    /// A client in a refusal: a data client as ScaleIO names it.
+    /// How a refusal names a client.
     pub(crate) fn client_title(&self, id: SdcId) -> String {
         match self.sdcs.get(&id) {
             Some(host) if host.kind() == SdcKind::NvmeHost => format!("NVMe host '{}'", client_name(host)),
