@@ -2,12 +2,18 @@
 
 use mdm_api::address::host_of;
 use mdm_api::command::{ClusterView, MdmView};
+use mdm_api::ids::MdmId;
 use mdm_api::launcher::Launcher;
 
 /// True if more than half of the metadata managers are heard: only then anything can be changed.
 pub fn has_majority(cluster: &ClusterView) -> bool {
+    has_majority_without(cluster, &[])
+}
+
+/// The same, if these managers failed too.
+pub(crate) fn has_majority_without(cluster: &ClusterView, failing: &[MdmId]) -> bool {
     let voters = || cluster.members.iter().filter(|member| member.mdm.voter);
-    2 * voters().filter(|member| member.connected).count() > voters().count()
+    2 * voters().filter(|member| member.connected && !failing.contains(&member.mdm.id)).count() > voters().count()
 }
 
 /// What is missing, what still works, and what to start. `None`: there are enough, as far as the member knows that was asked.

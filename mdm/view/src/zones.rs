@@ -6,6 +6,7 @@ use mdm_api::ids::{MdmId, ZoneId};
 use mdm_api::zone::{ZoneAssessment, ZoneState};
 use serde_json::{Value, json};
 
+use crate::managers::has_majority_without;
 use crate::rows::{Row, id};
 
 /// The name of a daemon's zone.
@@ -16,12 +17,6 @@ pub(crate) fn name(view: &SystemView, zone: Option<ZoneId>) -> Value {
 /// The zone in which a manager runs.
 pub(crate) fn of_manager(view: &SystemView, mdm: MdmId) -> Option<ZoneId> {
     view.assessment.zones.iter().find(|own| own.managers.contains(&mdm)).map(|own| own.zone)
-}
-
-/// True if most of the managers that vote run outside the zone.
-fn leaves_a_majority(view: &SystemView, own: &ZoneAssessment) -> bool {
-    let voters = || view.cluster.members.iter().filter(|one| one.mdm.voter);
-    2 * voters().filter(|one| one.connected && !own.managers.contains(&one.mdm.id)).count() > voters().count()
 }
 
 /// A zone without data servers has the state of its managers and clients.
@@ -43,7 +38,10 @@ pub(crate) fn rows(view: &SystemView) -> Vec<Row> {
             ("id", id(own.zone)),
             ("name", name(view, Some(own.zone))),
             ("state", json!(state(view, own).words())),
-            ("can_fail", json!(is_judged.then_some(!own.is_critical && leaves_a_majority(view, own)))),
+            (
+                "can_fail",
+                json!(is_judged.then_some(!own.is_critical && has_majority_without(&view.cluster, &own.managers))),
+            ),
             ("preferred", json!(view.system.zones.preferred == Some(own.zone))),
             ("capacity_bytes", json!(devices().map(|one| one.device.size_bytes).sum::<u64>())),
             ("used_bytes", json!(devices().map(|one| one.used_bytes).sum::<u64>())),
